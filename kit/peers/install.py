@@ -1,15 +1,16 @@
-"""Installs the competitors: each package of PyPI into an environment of its own, those of Debian only as root."""
+"""Installs the competitors: from PyPI and conda-forge into environments of their own, from Debian only as root."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from kit.peers.peer import ENVIRONMENTS, Peer
+from kit.peers.peer import ENVIRONMENTS, Peer, conda_command
 
 POLICY = Path("/usr/sbin/policy-rc.d")
 
@@ -22,6 +23,11 @@ def install(peers: Iterable[type[Peer]]) -> None:
         subprocess.run([sys.executable, "-m", "venv", str(folder)], check=True)
         subprocess.run([str(folder / "bin" / "pip"), "install", "--quiet", "--disable-pip-version-check", package],
                        check=True)
+    for command in [conda_command(peer.conda) for peer in peers if peer.conda]:
+        if shutil.which(command[0]):
+            subprocess.run(command, check=True)
+        else:
+            print(f"no {command[0]}: {' '.join(command)}")
     packages = sorted({word for peer in peers for word in peer.debian.split()})
     if not packages:
         return

@@ -42,6 +42,8 @@ class Peer(Started):
     note: ClassVar[str] = ""
     pypi: ClassVar[str] = ""
     """The package of PyPI that it comes from."""
+    conda: ClassVar[str] = ""
+    """The package of conda-forge that it comes from."""
     debian: ClassVar[str] = ""
     """The packages of Debian that it comes from."""
     tree_share: ClassVar[float] = 1.0
@@ -120,6 +122,19 @@ def environment(package: str, program: str) -> str:
     if not found.exists():
         raise Missing(f"python3 -m venv {ENVIRONMENTS.name}/{package} && {ENVIRONMENTS.name}/{package}/bin/pip install "
                       f"{package}")
+    return str(found)
+
+
+def conda_command(package: str) -> list[str]:
+    """What installs a package of conda-forge."""
+    return ["micromamba", "create", "-qy", "-c", "conda-forge", "-p", str(ENVIRONMENTS / package), package]
+
+
+def from_conda(package: str, program: str) -> str:
+    """A program of a package of conda-forge. Raises Missing."""
+    found = ENVIRONMENTS / package / "bin" / program
+    if not found.exists():
+        raise Missing(" ".join(conda_command(package)))
     return str(found)
 
 
