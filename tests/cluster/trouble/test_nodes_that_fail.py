@@ -12,6 +12,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from pathlib import Path
 
 from kit.cluster import CLI, Cluster, Node, wait_until
@@ -176,15 +177,21 @@ def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path
 
 
 def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None:
-    path = make_file(tmp_path / "f", HALFWAY)
+    path = make_file(tmp_path / "f", 20 * MIB)
+    os.truncate(path, 100_000 * MIB)  # the SHA-256 of this hole takes a minute: the store cannot end too early
     with three(tmp_path) as cluster:
         a = cluster[0]
-        before = written(a)
+
+        def whole_blocks() -> int:
+            copies = Counter(block.name for node in cluster for block in node.data_dir.glob("blocks/???/*"))
+            return sum(count >= 2 for count in copies.values())
+
         process = subprocess.Popen([sys.executable, str(CLI), f"--node={a.control}", "store", str(path)])
-        wait_until(lambda: written(a) > before + 15 * MIB, 60, "it stores")
+        wait_until(lambda: whole_blocks() > 15, 60, "it stores")
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 130
         assert a.json("ls") == []
+        os.truncate(path, 20 * MIB)
         receipt = a.json("store", str(path))[0]
         assert receipt["new_blocks"] < receipt["blocks"] - 10
 
