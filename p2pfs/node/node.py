@@ -40,7 +40,7 @@ from p2pfs.node.upkeep.scrub import Scrub
 from p2pfs.node.upkeep.traffic import TrafficLog
 from p2pfs.node.upkeep.watching import Watch
 from p2pfs.node.verbs import handlers
-from p2pfs.node.verbs.for_operators import DRAINING, is_drained
+from p2pfs.node.verbs.for_operators import DRAINING, await_drained
 from p2pfs.node.verbs.services import Services
 from p2pfs.store.catalog import ANEW, Catalog
 from p2pfs.store.disk import DiskStore
@@ -61,6 +61,8 @@ PLACEMENT_S = 1.0
 DELAY_S = 0.5
 """How often it is measured how late the hub is."""
 DRAIN_STEP_S = 0.02
+LEAVE_S = 4.0
+"""A drained node that stops may just have heard of a store that the others do not hold yet: it looks for so long."""
 
 
 class Node:
@@ -346,7 +348,7 @@ class Node:
 
     def _leave(self) -> None:
         """A node that was drained goes for good: nobody has to strike it."""
-        if is_drained(self.services):
+        if await_drained(self.services, LEAVE_S):
             self.services.gossip.leave()
 
     def stop(self) -> None:
@@ -357,8 +359,8 @@ class Node:
         services = self.services
         steps: list[Callable[[], object]] = [
             services.doors.stop, services.s3_door.stop, self._server.close,
-            services.local.store.stop_counting, self._connections.close,
-            services.audit.stop, services.scrub.stop, services.traffic.stop, self._watch.stop, self._leave,
+            services.local.store.stop_counting, self._connections.close, self._leave,
+            services.audit.stop, services.scrub.stop, services.traffic.stop, self._watch.stop,
             self._lending.stop, services.gossip.stop, self._save_members,
             services.levelling.stop, services.keeping.stop, services.pinning.stop,
             services.reader.close, services.small.close, services.fetcher.close, services.cluster.peers.close,

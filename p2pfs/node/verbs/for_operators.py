@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 from p2pfs import errors, green
@@ -130,17 +131,27 @@ def drain(services: Services, session: Session, line: Line) -> None:
     pinning.run(pinning.catalog.remember, DRAINING, "yes" if is_wanted else "no")
     membership.drain(is_wanted)
     services.cluster.changed()
-    if is_wanted and flags["wait"]:
+    answer = _look(services)
+    if flags["wait"]:
         waiting = Waiting(services)
         with reporting(session, lambda: _left(services), waiting.fail):
-            while not is_drained(services):
-                waiting.check()
+            # The look that ends the wait is the answer: in a cluster at work, the next one may meet a store on its way.
+            while answer["is_draining"] and not answer["is_drained"]:
                 green.sleep(HAND_OVER_S if services.audit.is_drained else STEP_S)
+                waiting.check()
+                answer = _look(services)
+    session.reply(wire.dump_json(answer))
+
+
+def _look(services: Services) -> dict[str, Any]:
+    """How far the drain is. What is left counts as of the moment that `is_drained` judges, before it asks others."""
+    left = _left(services)
     is_over = is_drained(services)
-    session.reply(wire.dump_json({
-        "is_draining": membership.me.drains, "is_drained": is_over, **_left(services),
-        **({} if membership.me.drains and not is_over else {"waits_for": ""}),
-    }))
+    is_draining = services.cluster.membership.me.drains
+    return {
+        "is_draining": is_draining, "is_drained": is_draining and is_over, **left,
+        **({} if is_draining and not is_over else {"waits_for": ""}),
+    }
 
 
 def is_drained(services: Services) -> bool:
@@ -150,6 +161,16 @@ def is_drained(services: Services) -> bool:
     """
     copies = services.cluster.limited(services.config.cluster.write_quorum)
     return services.audit.is_drained and services.levelling.is_known_elsewhere(copies)
+
+
+def await_drained(services: Services, seconds: float) -> bool:
+    """Does `is_drained` come true within about that time? False at once for a node that does not drain."""
+    end = time.monotonic() + seconds
+    while services.cluster.membership.me.drains and time.monotonic() < end:
+        if is_drained(services):
+            return True
+        green.sleep(STEP_S)
+    return False
 
 
 def _left(services: Services) -> dict[str, Any]:
