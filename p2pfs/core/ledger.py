@@ -16,6 +16,8 @@ MAX_ROWS = 1100
 """Of one change: a page of a thousand, and what goes with it."""
 MAX_KEY_BYTES = 1024
 MAX_VALUE_BYTES = 16 * 1024
+LAST = 2**63 - 1
+"""No change has a larger number."""
 THERE = -1
 """In a condition, for the number of the change that made a row: any."""
 ABSENT = 0
@@ -104,7 +106,7 @@ def _place(value: object) -> Place:
 
 
 def _number(value: object, least: int = 0) -> int:
-    if type(value) is not int or not least <= value < 2**63:
+    if type(value) is not int or not least <= value <= LAST:
         raise errors.ProtocolError(f"{ascii(value)[:60]} is no number of a change")
     return value
 

@@ -16,8 +16,11 @@ import itertools
 import math
 import os
 import struct
-from collections.abc import Container, Iterable, Iterator
-from typing import Any
+from array import array
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+import xxhash
 
 from p2pfs.core.audit import Live
 from p2pfs.core.multihash import Multihash
@@ -31,6 +34,17 @@ _PILES = BUCKETS * len(_SHAPES)
 """Lists and files of records: those of the first shape for each bucket, then those of the next."""
 _MAX_SIZE = 2**32 - 1
 _MAX_COPIES = 2**16 - 1
+_FEW = 32
+"""To search the bytes of a bucket for so many blocks takes less time than to go through its records once."""
+
+
+class Excerpt(NamedTuple):
+    """What was entered in an inventory between two of its positions."""
+
+    begin: Sequence[int]
+    end: Sequence[int]
+    digest: int
+    """Of its records, which may be copied for months: what a flipped bit hid would be collected."""
 
 
 class Inventory:
@@ -65,6 +79,42 @@ class Inventory:
             self._waiting_bytes += shape.size
             if self._waiting_bytes > self._limit_bytes:
                 self._spill()
+
+    def position(self) -> Sequence[int]:
+        """How far it is filled."""
+        return array("I", (self._written[pile] + len(self._waiting[pile]) for pile in range(_PILES)))
+
+    def since(self, begin: Sequence[int]) -> Excerpt:
+        """What was entered since a position. Raises OSError."""
+        end = self.position()
+        return Excerpt(begin, end, self._digest(begin, end))
+
+    def copy(self, source: Inventory, excerpt: Excerpt) -> Excerpt | None:
+        """Enter an excerpt of another one; where it is here. None: it is damaged there."""
+        begin = self.position()
+        try:
+            if source._digest(excerpt.begin, excerpt.end) != excerpt.digest:
+                return None
+            for pile, records in source._between(excerpt.begin, excerpt.end):
+                self._waiting[pile] += records
+                self._waiting_bytes += len(records)
+                if self._waiting_bytes > self._limit_bytes:
+                    self._spill()
+        except OSError:
+            return None
+        return Excerpt(begin, self.position(), excerpt.digest)
+
+    def _digest(self, begin: Sequence[int], end: Sequence[int]) -> int:
+        digest = xxhash.xxh3_64()
+        for _, records in self._between(begin, end):
+            digest.update(records)
+        return digest.intdigest()
+
+    def _between(self, begin: Sequence[int], end: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+        for pile, (start, stop, written) in enumerate(zip(begin, end, self._written, strict=True)):
+            if start < stop:
+                waiting = self._waiting[pile][max(0, start - written) : max(0, stop - written)]
+                yield pile, self._read(pile, start, min(stop, written)) + waiting
 
     def _spill(self) -> None:
         try:
@@ -103,10 +153,10 @@ class Inventory:
                 found[live.block] = _merged(live, found[live.block])
         return found
 
-    def find(self, number: int, blocks: Container[Multihash]) -> dict[Multihash, Live]:
+    def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, Live]:
         """Of the blocks of a bucket these alone, as `bucket` gives them, in a fraction of its time. Raises OSError."""
         found: dict[Multihash, Live] = {}
-        for record in self._records(number):
+        for record in self._records(number) if len(blocks) > _FEW else self._search(number, blocks):
             if record[0] in blocks:
                 live = Live._make(record)
                 found[live.block] = _merged(live, found.get(live.block, live))
@@ -130,23 +180,33 @@ class Inventory:
             yield gathered
 
     def _records(self, number: int) -> Iterator[tuple[Any, ...]]:
-        return itertools.chain.from_iterable(
-            shape.iter_unpack(records)
-            for pile, shape in self._piles(number) for records in (self._read(pile), self._waiting[pile])
-        )
+        return itertools.chain.from_iterable(shape.iter_unpack(records) for shape, records in self._packed(number))
+
+    def _search(self, number: int, blocks: Iterable[Multihash]) -> Iterator[tuple[Any, ...]]:
+        for (shape, records), block in itertools.product(self._packed(number), blocks):
+            at = -1
+            while (at := records.find(block, at + 1)) >= 0:
+                if not at % shape.size:
+                    yield shape.unpack_from(records, at)
+
+    def _packed(self, number: int) -> Iterator[tuple[struct.Struct, bytes | bytearray]]:
+        for pile, shape in self._piles(number):
+            if self._written[pile]:
+                yield shape, self._read(pile, 0, self._written[pile])
+            if self._waiting[pile]:
+                yield shape, self._waiting[pile]
 
     @staticmethod
     def _piles(number: int) -> Iterator[tuple[int, struct.Struct]]:
         return zip(range(number, _PILES, BUCKETS), _SHAPES, strict=True)
 
-    def _read(self, pile: int) -> bytes:
-        length = self._written[pile]
-        if not length:
+    def _read(self, pile: int, start: int, stop: int) -> bytes:
+        if start >= stop:
             return b""
-        with open(self._path(pile), "rb") as file:
-            data = file.read(length)
-        if len(data) != length:
-            raise OSError(f"{self._path(pile)} has {len(data)} bytes, and {length} were written")
+        with open(self._path(pile), "rb", buffering=0) as file:
+            data = os.pread(file.fileno(), stop - start, start)
+        if len(data) != stop - start:
+            raise OSError(f"{self._path(pile)} has {start + len(data)} bytes, and {self._written[pile]} were written")
         return data
 
     def _path(self, pile: int) -> str:

@@ -108,9 +108,17 @@ class LedgerReader:
             *place, *args, limit,
         )
 
-    def all_after(self, place: Place, limit: int) -> list[Row]:
-        """The next rows of every kind and bucket."""
-        return self._rows(f"({_PLACE}) > (?, ?, ?, ?) ORDER BY {_PLACE} LIMIT ?", *place, limit)
+    def written(self, after: int, up_to: int, least: int) -> list[Row]:
+        """The oldest rows that are as changes in this range left them: whole changes, until they are `least` rows."""
+        last = "SELECT seq FROM rows WHERE seq > ? AND seq <= ? ORDER BY seq LIMIT 1 OFFSET ?"
+        where = f"seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
+        return self._rows(where, after, after, up_to, least - 1, up_to)
+
+    def count_written(self, after: int, up_to: int) -> int:
+        """How many such rows there are; none of them is read."""
+        with self._errors():
+            found = self._db.execute("SELECT count(*) FROM rows WHERE seq > ? AND seq <= ?", (after, up_to))
+            return int(found.fetchone()[0])
 
     def usage(self, kind: str, bucket: str) -> Usage:
         """How many rows there are, and what they count."""

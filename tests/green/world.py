@@ -10,7 +10,7 @@ from typing import Any, TypeVar, cast
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.cid import CID, RAW
-from p2pfs.core.ledger import Place, Row
+from p2pfs.core.ledger import Row
 from p2pfs.core.member import Member
 from p2pfs.core.membership import Membership, Timing
 from p2pfs.core.multihash import SHA2_256, multihash
@@ -150,11 +150,12 @@ class NoLedger:
     """Nothing is in buckets."""
 
     on_change: Callable[[Changed], None]
+    beginnings = whole_up_to = 0
 
     def read(self, query: Callable[[Any], T]) -> T:
         return query(self)
 
-    def all_after(self, place: Place, limit: int) -> list[Row]:
+    def written(self, after: int, up_to: int, least: int) -> list[Row]:
         return []
 
     def dropped(self, since_ms: int, after: str, limit: int) -> list[Dropped]:

@@ -7,17 +7,29 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator
+from operator import methodcaller
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.cid import CID
 from p2pfs.core.hlc import stamp_of
-from p2pfs.core.ledger import Place, Row
+from p2pfs.core.ledger import LAST, Row
 from p2pfs.core.pins import Pin
 from p2pfs.node.names.keeping import Keeping
 from p2pfs.node.names.pinning import Pinning
 from p2pfs.store.ledger import Dropped
 
 ORIGIN = "ledger"
+
+
+class Written(NamedTuple):
+    """A page of the ledger: whole changes."""
+
+    pins: list[Pin]
+    rows: int
+    """Those without content, too."""
+    up_to: int
+    """The number of the last change."""
 
 
 class Contents:
@@ -48,15 +60,36 @@ class Contents:
         return self.pinning.run(self.pinning.catalog.counts).live + self._keeping.read(lambda it: it.kept()).rows
 
     def live(self, most: int) -> Iterator[list[Pin]]:
-        """What is wanted, in pages of up to `most`."""
+        """What is wanted, in pages of about `most`."""
+        yield from self.pinned(most)
+        yield from (page.pins for page in self.written(0, LAST, most))
+
+    def pinned(self, most: int) -> Iterator[list[Pin]]:
+        """Of that, the catalog's part."""
         after = None
         while page := self.pinning.run(self.pinning.catalog.pins, after, most):
             yield page
             after = page[-1]
-        place = Place("")
-        while rows := self._keeping.read(lambda it, place=place: it.all_after(place, most)):  # type: ignore[misc]
-            yield list(pins_of(rows, self._replicas()))
-            place = rows[-1].place
+
+    def written(self, after: int, up_to: int, most: int) -> Iterator[Written]:
+        """Of the ledger's part, what is left of the changes in this range, oldest first."""
+        while rows := self._keeping.read(methodcaller("written", after, up_to, most)):
+            after = rows[-1].seq
+            yield Written(list(pins_of(rows, self._replicas())), len(rows), after)
+
+    def count_written(self, after: int, up_to: int) -> int:
+        """How many rows `written` would read."""
+        return self._keeping.read(lambda it: it.count_written(after, up_to))
+
+    @property
+    def whole_up_to(self) -> int:
+        """What is `written` up to this change can only become less, while `era` stays the same."""
+        return self._keeping.whole_up_to
+
+    @property
+    def era(self) -> object:
+        """Another one when the same changes may want something else."""
+        return self._keeping.beginnings, self._replicas()
 
     def removed(self, since_ms: int, most: int) -> Iterator[list[Pin]]:
         """What is not wanted any more since then."""
@@ -65,7 +98,7 @@ class Contents:
             yield page
             after = page[-1]
         last = ""
-        while some := self._keeping.read(lambda it, last=last: it.dropped(since_ms, last, most)):  # type: ignore[misc]
+        while some := self._keeping.read(methodcaller("dropped", since_ms, last, most)):
             yield list(map(dropped_pin, some))
             last = some[-1].cid
 

@@ -57,6 +57,8 @@ class Keeping:
             self.keeper.hold_back(now_s())
         self.level = ledger.level
         """Of the table as it is now; the keeper's is that of the table when all steps are done."""
+        self.beginnings = 0
+        """So often the table was begun anew: then the numbers of changes may be those of other ones."""
         self.lags = ""
         """A keeper that this one has to get pages from: it lags too far for the log."""
         self.group = green.Group("ledger")
@@ -93,6 +95,7 @@ class Keeping:
     def begin(self, saved: Saved) -> None:
         """Begin a ledger, of which this node is the only keeper."""
         self.run(self.ledger.begin, saved)
+        self.beginnings += 1
         self._next = None  # what the keeper before this one still wanted
         self.keeper, self.level = self._new_keeper(saved), saved.level
 
@@ -149,6 +152,7 @@ class Keeping:
         if step.takes_page:
             assert step.write is not None and step.level is not None, "the core promises both"
             changed = self._insist(self.ledger.take_page, rows, step.write, step.level, not page.after)
+            self.beginnings += not page.after
             self._became(step.level, changed, ())
             step = step._replace(write=None, level=None)
         self._do(step)
@@ -173,6 +177,11 @@ class Keeping:
             self.on_change(changed)
         moved, self._moved = self._moved, green.Event()
         moved.set()
+
+    @property
+    def whole_up_to(self) -> int:
+        """No row is still to come from this change or an earlier one."""
+        return 0 if self.level.patched else self.level.seq
 
     def is_at(self, seq: int) -> bool:
         """Are all changes up to there in the table?"""

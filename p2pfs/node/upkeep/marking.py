@@ -23,8 +23,8 @@ log = logging.getLogger(__name__)
 
 REST = 1.0
 """For each second of work the walk rests so many: it never takes more than half of a core."""
-
-
+PAGE = 250
+"""Pins that are walked together, and between two reports of progress."""
 KNOWN_MOST = 100_000
 """Branches of earlier roots that are remembered, some 15 MB; with more, all are forgotten and may be read again."""
 
@@ -54,13 +54,17 @@ class Marking:
             copies = 0 if pin.removed else pin.replicas
             if not pin.cid.is_leaf:
                 if len(self._walked) > KNOWN_MOST:
-                    self._walked.clear()  # between roots: within one, it guards against DAGs that fan out without end
+                    self.forget()  # between roots: within one, it guards against DAGs that fan out without end
                 if not self._walk(pin.cid, copies):
                     self.unreadable.append(pin.cid)
             elif not pin.cid.is_identity:
                 leaves.append(Live(pin.cid.multihash, copies, pin.size, False))
         if leaves:
             self._local.run(self._add, leaves)
+
+    def forget(self) -> None:
+        """What is marked from now on is entered whole, also where it was before."""
+        self._walked.clear()
 
     def _walk(self, root: CID, copies: int) -> bool:
         """True when every branch could be read."""

@@ -13,9 +13,10 @@ from p2pfs.node.names.contents import Contents
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local import LocalStore
-from p2pfs.node.upkeep.marking import Marking
+from p2pfs.node.upkeep.marking import PAGE, Marking
 from p2pfs.node.upkeep.pass_report import Report
 from p2pfs.node.upkeep.scarce import Scarce
+from p2pfs.node.upkeep.strata import Strata
 from p2pfs.store.inventory import Inventory
 
 INVENTORY_BYTES = 8 * 1024 * 1024
@@ -24,8 +25,6 @@ RECENT_MOST = 10_000
 """Pins that are looked at one by one when they arrive; if there are more at once, all are walked."""
 SLICE = 1024
 """Blocks of them that are entered together, some KiB each while they are."""
-PAGE = 250
-"""Pins that are walked together, and between two reports of progress."""
 
 
 class News(NamedTuple):
@@ -66,6 +65,7 @@ class Wanting:
         self._is_overrun = False
         """Some pins that came were too many to be noted: only a walk finds what they want."""
         self.inventory: Inventory | None = None
+        self._strata: Strata | None = None
         self._replicas = replicas
         self.scarce = self._scarce_of_walk = Scarce(1)  # until the first walk none is
 
@@ -88,29 +88,34 @@ class Wanting:
 
         `progress` gets the number of pins that were walked.
         """
+        def count(pins: int) -> None:
+            report.pins += pins
+            progress(report.pins)
+
         self._since_ms, self._recent, self._is_overrun = since_ms, [], False
         self._damage = self._pinning.catalog.quarantined
         self._scarce_of_walk = Scarce(self._replicas())
         number = 1 - self._number  # not that of the inventory which is in use until this one is complete
         inventory = self._local.run(Inventory, self._folder / f"inventory-{number}", INVENTORY_BYTES)
+        strata = Strata(self._local, self._contents, inventory)
         with self._buffers.buffer() as view:
             marking = Marking(self._local, self._fetcher, view, inventory.add)
-            self._mark_all(marking, since_ms, report, progress)
+            self._mark_all(marking, strata, since_ms, count)
         report.unreadable = marking.unreadable
         self.close()
-        self.inventory, self._number, self.scarce = inventory, number, self._scarce_of_walk
+        self.inventory, self._strata, self._number, self.scarce = inventory, strata, number, self._scarce_of_walk
 
     def saw_all(self) -> bool:
         """Did the walk come by every pin? A damaged catalog hides some; it was begun anew then."""
         self._pinning.check()
         return self._pinning.catalog.quarantined == self._damage
 
-    def _mark_all(self, marking: Marking, since_ms: int, report: Report, progress: Callable[[int], None]) -> None:
-        for page in self._contents.live(PAGE):
+    def _mark_all(self, marking: Marking, strata: Strata, since_ms: int, count: Callable[[int], None]) -> None:
+        for page in self._contents.pinned(PAGE):
             self._scarce_of_walk.note(page)
             marking.mark(page)
-            report.pins += len(page)
-            progress(report.pins)
+            count(len(page))
+        strata.walk(self._strata, marking, count)
         for page in self._contents.removed(since_ms, PAGE):
             marking.mark(page)
 
@@ -139,7 +144,7 @@ class Wanting:
         """Let go of the inventory."""
         if self.inventory is not None:
             self._local.run(self.inventory.close)
-            self.inventory = None
+            self.inventory = self._strata = None
 
 
 def _enter(inventory: Inventory, fresh: Inventory, buckets: Iterable[int]) -> News:

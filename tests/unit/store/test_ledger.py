@@ -48,7 +48,7 @@ def apply(kept: KeptLedger, seq: int, *rows: tuple[Place, str | None]) -> None:
 
 
 def everything(reader: LedgerReader) -> dict[Place, Row]:
-    return {row.place: row for row in reader.all_after(Place(""), 10_000)}
+    return {row.place: row for row in reader.written(0, 2**62, 10_000)}
 
 
 @given(st.lists(st.tuples(st.integers(0, 5), st.one_of(st.none(), st.integers(0, 9))), max_size=30), st.data())
