@@ -16,24 +16,26 @@ from kit.cluster import Cluster
 from kit.peers.seaweedfs import SeaweedFS
 from kit.processes import Cost, cpu_s, measure
 from kit.s3 import Door, serving
-from p2pfs.core.ledger import Change
+from p2pfs.core.ledger import Change, Place
 from p2pfs.doors.node import Node
-from p2pfs.doors.s3.rows import Object
+from p2pfs.doors.s3.rows import OBJECT, to_object
 
 CLIENTS = 32
 SMALL_BYTES = 4096
 LISTS = 30
 FILL_S = 120.0
 """So long objects are made for the listing."""
+MOST_PUTS = 5000
+"""A second: so many are signed beforehand."""
 SCRIPT = """
-local heads, number = {heads}, 0
+local heads, number = {{}}, 0
+for head in io.open("{heads}"):read("*a"):gmatch("[^|]+") do heads[#heads + 1] = head end
 request = function()
   number = number + 1
-  local head = heads[(number - 1) % #heads + 1]
-  return wrk.format("{method}", head.path, head.headers, {body})
+  return heads[(number - 1) % #heads + 1] .. {body}
 end
 """
-BODY = 'string.format("%s %012d", "{run}", number) .. string.rep("x", {more})'
+BODY = f'string.format("%012d", number) .. string.rep("x", {SMALL_BYTES - 12})'
 
 
 def s3(bench: Bench) -> None:
@@ -79,23 +81,33 @@ def s3(bench: Bench) -> None:
 
 
 def small(bench: Bench, place: Path, cluster: Cluster, port: int, method: str) -> tuple[float, float]:
-    """Requests a second, and CPU seconds of all nodes for a thousand of them."""
-    door, rows = Door([port]), []
-    for number in range(bench.scaled(1_000, 100)):  # few enough for all to be there when they are asked for
-        path = f"/bench/small/{number}"
-        fields = ", ".join(f'["{name.title()}"]="{value}"' for name, value in door.sign(port, method, path).items())
-        rows.append(f'{{path="{path}", headers={{{fields}}}}}')
-    run = time.time_ns()
-    body = "nil" if method == "GET" else BODY.format(run=run, more=SMALL_BYTES - len(f"{run} {0:012}"))
-    script = place / f"{method}.lua"
-    script.write_text(SCRIPT.format(heads="{" + ",\n".join(rows) + "}", method=method, body=body))
-    url = f"http://127.0.0.1:{port}"
-    seconds = bench.scaled(10)
-    if method == "PUT":  # as many as are asked for later
-        wrk(url, CLIENTS, seconds, "--script", str(script))
+    """Requests a second, and CPU seconds of all nodes for a thousand of them.
+
+    Each PUT has a new key and new content; GETs go through all that these left.
+    """
+    door, seconds = Door([port]), bench.scaled(20)
+    keys = [f"small/{number}" for number in range(MOST_PUTS * seconds)] if method == "PUT" else listed(door, "small/")
+    heads, script = place / "heads", place / "small.lua"
+    heads.write_bytes("|".join(head(door, port, method, f"/bench/{key}") for key in keys).encode())
+    script.write_text(SCRIPT.format(heads=heads, body=BODY if method == "PUT" else '""'))
+    bench.warm()
     before = cpu_s(pids(cluster))
-    rate, _ = wrk(url, CLIENTS, seconds, "--script", str(script))
+    rate, _ = wrk(f"http://127.0.0.1:{port}", CLIENTS, seconds, "--script", str(script))
     return rate, 1000 * (cpu_s(pids(cluster)) - before) / (rate * seconds)
+
+
+def head(door: Door, port: int, method: str, path: str) -> str:
+    """Of a signed request for a small object."""
+    fields = door.sign(port, method, path) | ({"content-length": str(SMALL_BYTES)} if method == "PUT" else {})
+    return "\r\n".join([f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "\r\n"])
+
+
+def listed(door: Door, prefix: str) -> list[str]:
+    """All keys that begin so."""
+    keys = [prefix]
+    while page := door("GET", "/bench", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
+        keys += page
+    return keys[1:]
 
 
 def address(port: int, method: str, path: str) -> str:
@@ -111,11 +123,12 @@ def upload(cluster: Cluster, port: int, file: Path) -> Cost:
 
 
 def fill(cluster: Cluster, count: int) -> int:
-    """Make objects without a content of their own, as many as there is time for; their number."""
+    """Make copies of one object, as many as there is time for; their number."""
     end, at = time.monotonic() + FILL_S, 0
     with Node(str(cluster[0].control)) as node:
+        model = to_object(node.rows(after=Place(OBJECT, "bench", "small/"), limit=1)["rows"][0])
         while at < count and time.monotonic() < end:
-            made = [Object(f"many/{number:09}", 0, 1, 1, etag="0" * 32) for number in range(at, at + 1000)]
+            made = [model.but(key=f"many/{number:09}") for number in range(at, at + 1000)]
             node.change(Change(tuple((it.place("bench"), it.value()) for it in made)))
             at += len(made)
     return at
