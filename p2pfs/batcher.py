@@ -53,11 +53,13 @@ class Batcher(Generic[Q, A]):
 
     def ask(self, item: Q, wait_s: float) -> A:
         """The answer to one question. Raises what it came to, DeadlinePassed when nothing was answered for `wait_s`."""
-        question = _Question[Q, A](item, green.Event())
+        question: _Question[Q, A] = _Question(item, green.Event())
         self._waiting.append(question)
-        if self._is_due(self._running):
-            self._begin()
         try:
+            if self._running < self._at_once and len(self._waiting) >= self._worth > 1:
+                self._carry()
+            elif self._is_due(self._running):
+                self._begin()
             answered = -1
             while not question.done.is_set() and answered != self._answered:  # its turn comes
                 answered = self._answered
@@ -80,6 +82,20 @@ class Batcher(Generic[Q, A]):
         self._running += 1
         self._group.spawn(self._name, self._work)
 
+    def _carry(self) -> None:
+        """Who fills a batch sends it. A new greenlet would start only when all have asked who can: they would stay one
+        crowd, and who asks and who answers would take turns instead of working at the same time."""
+        self._running += 1
+        try:
+            self._answer_batch(self._next())
+        finally:
+            self._end()
+
+    def _end(self) -> None:
+        self._running -= 1
+        if self._is_due(self._running):
+            self._begin()
+
     def _work(self) -> None:
         try:
             while self._is_due(self._running - 1):
@@ -90,9 +106,7 @@ class Batcher(Generic[Q, A]):
                 self._settle(batch, [self._interrupted()] * len(batch))
             raise
         finally:
-            self._running -= 1
-            if self._is_due(self._running):  # a bug ended this one: it is that of its batch alone
-                self._begin()
+            self._end()  # a bug that ended this one is that of its batch alone
 
     def _next(self) -> list[_Question[Q, A]]:
         batch: list[_Question[Q, A]] = []

@@ -20,7 +20,7 @@
 
 #define BLOCK 64
 #define SLICE 1024 /* blocks between two looks at what others want: 50 microseconds */
-#define SHORT 2048 /* bytes that are hashed sooner than another thread has the interpreter's lock */
+#define SHORT 16384 /* bytes that are hashed sooner than another thread has the interpreter's lock */
 #define WITH_SHA __attribute__((target("sha,sse4.1")))
 
 static const uint32_t START[8] = {

@@ -8,6 +8,7 @@ right digest length, no bits left over.
 from __future__ import annotations
 
 import binascii
+import functools
 import re
 from typing import NamedTuple
 
@@ -40,10 +41,11 @@ _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
 _BASE32_TEXT = re.compile("[a-z2-7]*")
 _HEX_DIGEST = re.compile("[0-9a-fA-F]{64}")
 """64 digits are no CID in base16: that has an odd number of characters."""
-_BASE32_DIGITS = str.maketrans(_BASE32, "0123456789abcdefghijklmnopqrstuv")
+_BASE32_DIGITS = bytes.maketrans(_BASE32.encode(), b"0123456789abcdefghijklmnopqrstuv")
 """To what `int(text, 32)` reads."""
-_BASE32_PAIRS = [first + second for first in _BASE32 for second in _BASE32]
-"""Two letters for each 10 bits."""
+_BASE32_LETTERS = bytes.maketrans(bytes(range(32)), _BASE32.encode())
+_COMMON_TEXT = re.compile("baf[a-z2-7]{55}[aeimquy4]")
+"""36 bytes in base32; the last letter has two bits to spare."""
 _V0_START = bytes([SHA2_256, DIGEST_BYTES])
 _V0_BYTES = 2 + DIGEST_BYTES
 _COMMON = {
@@ -63,6 +65,10 @@ class CID(NamedTuple):
     @classmethod
     def parse(cls, text: str) -> CID:
         """A CID from text: base32, base36, base16 or base58 by its first letter, or CIDv0 ("Qm..."). Raises BadCid."""
+        if _COMMON_TEXT.fullmatch(text):
+            data = (int(text[1:].encode().translate(_BASE32_DIGITS), 32) >> 2).to_bytes(4 + DIGEST_BYTES)
+            if (codec := _COMMON.get(data[:4])) is not None:
+                return cls(codec, data[2:])
         if len(text) > MAX_TEXT_CHARS:
             raise errors.BadCid(f"{text[:64]}...: {len(text)} characters are no CID")
         try:
@@ -180,7 +186,7 @@ def _from_base32(body: str) -> bytes:
     if not _BASE32_TEXT.fullmatch(body):
         raise ValueError("a character is not of base32, or of the other case")
     size, spare = divmod(5 * len(body), 8)
-    number = int(body.translate(_BASE32_DIGITS) or "0", 32)
+    number = int(body.encode().translate(_BASE32_DIGITS) or "0", 32)
     if spare >= 5 or number & ((1 << spare) - 1):
         raise ValueError("bits are left over: characters are missing, or too many")
     return (number >> spare).to_bytes(size, "big")
@@ -188,10 +194,18 @@ def _from_base32(body: str) -> bytes:
 
 def _to_base32(data: bytes) -> str:
     letters = -(-8 * len(data) // 5)
-    bits = 10 * -(-letters // 2)
-    number = int.from_bytes(data, "big") << (bits - 8 * len(data))
-    pairs = [_BASE32_PAIRS[number >> shift & 1023] for shift in range(bits - 10, -1, -10)]
-    return "".join(pairs)[:letters]
+    number = int.from_bytes(data) << (5 * letters - 8 * len(data))
+    for stays, shift in _spreading(letters):
+        low = number & stays
+        number = low | (number ^ low) << shift
+    return number.to_bytes(letters).translate(_BASE32_LETTERS).decode()
+
+
+@functools.cache
+def _spreading(letters: int) -> list[tuple[int, int]]:
+    """How to give each five bits of a number a byte: move its upper half up, then that of each half, and so on."""
+    halves = [1 << power for power in reversed(range(letters.bit_length()))]
+    return [(sum(((1 << 5 * half) - 1) << 8 * at for at in range(0, letters, 2 * half)), 3 * half) for half in halves]
 
 
 def _from_base(body: str, base: int, values: dict[str, int]) -> bytes:

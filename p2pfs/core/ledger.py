@@ -74,15 +74,15 @@ class Change(NamedTuple):
     @classmethod
     def from_wire(cls, value: object) -> Change:
         """Raises ProtocolError, and TooBig for a change of too many rows."""
-        if not isinstance(value, dict) or not all(isinstance(value.get(field), list) for field in cls._fields):
+        rows, seen, empty = map(value.get, cls._fields) if isinstance(value, dict) else (None, None, None)
+        if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list)):
             raise errors.ProtocolError(f"a change of the ledger has lists of {', '.join(cls._fields)}")
-        if max(len(value[field]) for field in cls._fields) > MAX_ROWS:
+        if max(len(rows), len(seen), len(empty)) > MAX_ROWS:
             raise errors.TooBig(f"a change of more than {MAX_ROWS} rows")
-        rows, seen = (tuple(map(_five, value[field])) for field in ("rows", "seen"))
         return cls(
-            tuple((place, _text(text)) for place, text in rows),
-            tuple((place, _number(seq, THERE)) for place, seq in seen),
-            tuple((place.kind, place.bucket) for place in map(_place, value["empty"])),
+            tuple((place, _text(text)) for place, text in map(_five, rows)),
+            tuple((place, _number(seq, THERE)) for place, seq in map(_five, seen)),
+            tuple((place.kind, place.bucket) for place in map(_place, empty)),
         )
 
 
@@ -97,8 +97,8 @@ def _place(value: object) -> Place:
         raise errors.ProtocolError("a place in the ledger has a kind, a bucket, a key and a version")
     place = Place(*value)
     try:
-        is_good = all(len(text.encode("utf-8")) <= MAX_KEY_BYTES for text in place[:3])
-    except (AttributeError, UnicodeEncodeError):
+        is_good = max(map(len, map(str.encode, place[:3]))) <= MAX_KEY_BYTES
+    except (TypeError, UnicodeEncodeError):
         is_good = False
     if not is_good or type(place.version) is not int or not -(2**63) <= place.version < 2**63:
         raise errors.ProtocolError(f"{ascii(value)[:80]} is no place in the ledger")

@@ -179,8 +179,7 @@ J = TypeVar("J", dict[str, Any], list[Any])
 def parse_json(body: bytes, shape: type[J]) -> J:
     """A message body: UTF-8 JSON of the wanted outer shape. Raises ProtocolError for anything else."""
     try:
-        # NaN and Infinity, which Python would take, are no JSON, and no comparison with them is what it seems.
-        value = json.loads(body.decode("utf-8"), parse_constant=_refuse_constant, parse_float=_finite)
+        value = _DECODER.decode(body.decode("utf-8"))
     except (ValueError, RecursionError) as error:
         raise errors.ProtocolError(f"a body is no JSON: {str(error)[:80]}") from None
     if not isinstance(value, shape):
@@ -199,6 +198,11 @@ def _finite(text: str) -> float:
     return value
 
 
+# NaN and Infinity, which Python would take, are no JSON, and no comparison with them is what it seems.
+_DECODER = json.JSONDecoder(parse_constant=_refuse_constant, parse_float=_finite)
+_ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
+
+
 def dump_json(value: Any) -> bytes:
     """Compact JSON; file names with undecodable bytes keep them as escaped surrogates."""
-    return json.dumps(value, separators=(",", ":")).encode("ascii")
+    return _ENCODER.encode(value).encode("ascii")

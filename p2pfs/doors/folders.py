@@ -27,7 +27,7 @@ def store_folder(request: Request, node: Node, name: str, role: str) -> Stored:
     """Store it under a name. Raises UsageError for a tar that is none, or has what a directory cannot have."""
     if not name:
         raise errors.UsageError("name says what the folder is called")
-    upload = Upload(request, None, lambda: None)
+    upload = Upload(request.environ["wsgi.input"])
     with node.storing({"name": name, "role": role}) as out:
         out.record("DIR", b"-")
         tree = _Tree(out)

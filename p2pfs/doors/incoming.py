@@ -165,8 +165,8 @@ class Body:
         self._is_chunked = "transfer-encoding" in head.fields
         self._left = int(head.fields.get("content-length") or 0)
         """Of the body, or of this chunk."""
-        self._is_over = not self._is_chunked and not self._left
-        self._is_awaited = not self._is_over and head.fields.get("expect", "").lower() == "100-continue"
+        self.is_over = not self._is_chunked and not self._left
+        self._is_awaited = not self.is_over and head.fields.get("expect", "").lower() == "100-continue"
         self._is_abandoned = False
 
     def read(self, size: int = -1) -> bytes:
@@ -176,7 +176,7 @@ class Body:
         """
         if size < 0:
             return b"".join(iter(lambda: self.read(READ_BYTES), b""))
-        if self._is_over or not size:
+        if self.is_over or not size:
             return b""
         if self._is_awaited:
             self._is_awaited = False
@@ -187,7 +187,7 @@ class Body:
         self._left -= len(piece)
         if not self._left:
             if not self._is_chunked:
-                self._is_over = True
+                self.is_over = True
             elif self._incoming.line():
                 raise ValueError("a chunk of the body is longer than it says")
         return piece
@@ -203,14 +203,14 @@ class Body:
                     break
             else:
                 raise ValueError(f"over {MOST_FIELDS} fields behind the body")
-            self._is_over = True
+            self.is_over = True
         return self._left
 
     @property
     def is_nearly_read(self) -> bool:
         """Is there little enough left of it to read it away?"""
         if self._is_abandoned or self._is_awaited or self._is_chunked:
-            return self._is_over and not self._is_abandoned
+            return self.is_over and not self._is_abandoned
         return self._left <= SKIPPED_BYTES
 
     def abandon(self) -> None:

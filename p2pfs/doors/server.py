@@ -154,6 +154,8 @@ class Connection:
             tallies.sent(environ, answer.sent)
             log.debug("%s: %s", self._client, answer)
         if not answer.is_last:
+            if body.is_over:
+                return True
             with contextlib.suppress(ValueError):
                 body.read()
                 return True
@@ -204,7 +206,7 @@ class Answer:
         told = {name.lower(): value for name, value in headers}
         self._status, self._length = status, told.get("content-length", "")
         self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
-        lines = [f"HTTP/1.1 {status}", *(f"{name}: {value}" for name, value in headers)]
+        lines = [f"HTTP/1.1 {status}", *[f"{name}: {value}" for name, value in headers]]
         if "date" not in told:
             lines.append(f"Date: {_date(int(time.time()))}")
         if self._has_body and not self._length:

@@ -67,7 +67,7 @@ class NewFile:
     def __init__(self, path: str, temp: str, data: memoryview, clone: Clone | None = None) -> None:
         """`clone` has these bytes already."""
         self.path = path
-        self.folder = os.path.dirname(path)
+        self.folder = path.rpartition("/")[0]
         self.size = len(data)
         self.error: OSError | None = None
         self.token = 0

@@ -24,28 +24,27 @@ class Changes:
     @contextlib.contextmanager
     def of(self, block: Multihash) -> Iterator[int]:
         """Be the only thread that changes this block; yields its shard."""
-        mine = threading.Lock()
-        mine.acquire()
-        while (other := self._in_work.setdefault(block, mine)) is not mine:
-            with other:  # held until the other change is complete
-                pass
-        shard = shard_of(block)
-        self._marks[shard] = mine
-        try:
-            yield shard
-        finally:
-            self._marks[shard] = object()
-            del self._in_work[block]
-            mine.release()
+        with self.of_all([block]):
+            yield shard_of(block)
 
     @contextlib.contextmanager
     def of_all(self, blocks: Iterable[Multihash]) -> Iterator[None]:
         """Be the only thread that changes any of these blocks."""
-        with contextlib.ExitStack() as stack:
-            # In order: two threads that want the same blocks never wait for each other in a circle.
-            for block in sorted(set(blocks)):
-                stack.enter_context(self.of(block))
-            yield
+        mine, taken = threading.Lock(), []
+        with mine:
+            try:
+                # In order: two threads that want the same blocks never wait for each other in a circle.
+                for block in sorted(set(blocks)):
+                    while (other := self._in_work.setdefault(block, mine)) is not mine:
+                        with other:  # held until the other change is complete
+                            pass
+                    taken.append(block)
+                    self._marks[shard_of(block)] = object()
+                yield
+            finally:
+                for block in taken:
+                    self._marks[shard_of(block)] = object()
+                    del self._in_work[block]
 
     def mark(self, shard: int) -> object:
         """Stands for the state of a shard until the next beginning or end of a change in it."""

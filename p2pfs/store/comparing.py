@@ -61,15 +61,15 @@ def _compare(
         task = decide(stand_in(shard_of(lives[0].block)), lives[0], is_here)
         if is_here and not lives[0].copies:
             found.kept.extend(lives)
-        if task & Task.FETCH:
+        if Task.FETCH in task:
             found.missing.extend(lives)
-        if task & Task.GIVE_UP:
+        if Task.GIVE_UP in task:
             found.surplus.extend((it, seen) for it in lives if (seen := store.seen(it.block)))
-        if task & Task.COUNT:
+        if Task.COUNT in task:
             found.counted.append(Alike(lives, is_here))
     for block in here - live.keys():
         task = decide(stand_in(shard_of(block)), None, is_here=True)
-        if task & Task.COLLECT and (seen := store.seen(block)):
+        if Task.COLLECT in task and (seen := store.seen(block)):
             found.unwanted.append((block, seen))
     return found
 

@@ -219,7 +219,9 @@ class DiskStore:
         """See `BlockStore.put_many`; `clone` is that of a single block."""
         if self._space.needs_count:
             self._recount.run_first()
-        outcomes: list[Outcome] = [self._refusal(block, data, is_verified) for block, data in blocks]
+        # It might fill the disk that the mount point is on.
+        gone = None if self._mounted.is_there else errors.NoSpace(f"{self._data_dir} is not mounted any more")
+        outcomes: list[Outcome] = [_refusal(block, data, is_verified) or gone for block, data in blocks]
         left = [number for number, refusal in enumerate(outcomes) if refusal is None]
         while left:
             # What comes twice comes for two: the second finds it here, and renews it, so that neither takes it back
@@ -231,15 +233,6 @@ class DiskStore:
                 outcomes[number] = written[block]
             left = [number for number in left if now[blocks[number][0]] != number]
         return outcomes
-
-    def _refusal(self, block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
-        try:
-            self._path(block)
-            check_block(block, data, is_verified)
-        except errors.P2pfsError as error:
-            return error
-        # Else it might fill the disk that the mount point is on.
-        return None if self._mounted.is_there else errors.NoSpace(f"{self._data_dir} is not mounted any more")
 
     def _write_absent(self, blocks: dict[Multihash, memoryview], clone: Clone | None) -> dict[Multihash, Outcome]:
         """Write those of these blocks that are not here. Only within a change of all of them."""
@@ -279,7 +272,7 @@ class DiskStore:
             return refusal
         except OSError as error:
             return self._cannot_write(path, error)
-        return NewFile(path, f"{self._temp}/{os.path.basename(path)[0]}/{next(self._numbers)}", data, clone)
+        return NewFile(path, f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._numbers)}", data, clone)
 
     def _settle(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
         if file.error is None:
@@ -392,6 +385,15 @@ class DiskStore:
         if self._mounted.is_there:
             self._recent.close()
             self._space.save()
+
+
+def _refusal(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
+    try:
+        layout.block_name(block)
+        check_block(block, data, is_verified)
+    except errors.P2pfsError as error:
+        return error
+    return None
 
 
 def _look(path: str) -> os.stat_result | None:

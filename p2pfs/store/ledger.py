@@ -6,6 +6,7 @@ Blocking, plain Python. One native thread writes; others read what was committed
 # ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
 from __future__ import annotations
 
+import collections
 import json
 import logging
 import os
@@ -13,6 +14,7 @@ import sqlite3
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -36,6 +38,9 @@ FORGOTTEN = "forgotten"
 MARKS = "marks"
 """Key: by day, up to which change the rows were when it began."""
 _PLACE = "kind, bucket, key, version"
+_AT = f"({_PLACE}) = (?, ?, ?, ?)"
+_AT_ONCE = 32
+"""Rows of one statement. There is one for each number up to this, and a connection keeps 128 ready."""
 _TABLES = f"""
 CREATE TABLE rows (
     kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL,
@@ -94,7 +99,18 @@ class LedgerReader:
 
     def row(self, place: Place) -> Row | None:
         """The row there."""
-        return next(iter(self._rows("(kind, bucket, key, version) = (?, ?, ?, ?)", *place)), None)
+        return next(iter(self._rows(_AT, *place)), None)
+
+    def rows_at(self, places: Iterable[Place]) -> dict[Place, Row]:
+        """The rows that are there, by one question for many."""
+        found: dict[Place, Row] = {}
+        left = iter(places)
+        while some := list(islice(left, _AT_ONCE)):
+            wanted = f"WITH wanted ({_PLACE}) AS ({_values(some)})"
+            query = f"{wanted} SELECT {_PLACE}, seq, value FROM wanted CROSS JOIN rows USING ({_PLACE})"
+            with self._errors():
+                found.update((row.place, row) for row in map(_row, self._db.execute(query, [*chain(*some)])))
+        return found
 
     def after(self, place: Place, limit: int, until: str | None = None) -> list[Row]:
         """The next rows of the kind and bucket of a place, by key and version; `until`: with smaller keys only."""
@@ -272,7 +288,7 @@ class Ledger(LedgerReader):
     def decide(self, changes: Sequence[Change], seq: int) -> tuple[list[Row], list[Place | None]]:
         """What comes of these, made one after the other as change `seq`; and for each that is not made, why."""
         places = {place for change in changes for place, _ in change.seen}
-        before = {place: row.seq for place in places if (row := self.row(place)) is not None}
+        before = {place: row.seq for place, row in self.rows_at(places).items()}
         overlay, quotas = Overlay(before, seq), Quotas(self.row, lambda *them: self.usage(*them).bytes)
 
         def take(change: Change) -> Place | None:
@@ -283,32 +299,42 @@ class Ledger(LedgerReader):
 
     def take(self, rows: Iterable[Row]) -> Changed:
         """Write rows, older changes first. In the block of `writing`."""
-        changed = Changed([], [])
-        now_ms = time.time_ns() // 1_000_000
+        rows = list(rows)
+        before = self.rows_at({row.place for row in rows})
+        now: dict[Place, Row] = {}
+        usage: dict[tuple[str, str], list[int]] = collections.defaultdict(lambda: [0, 0])
+        changed, sizes, now_ms = Changed([], []), {}, time.time_ns() // 1_000_000
         for row in rows:
-            where = f"({_PLACE}) = (?, ?, ?, ?)"
-            old = self._db.execute(f"SELECT seq, size, value FROM rows WHERE {where}", row.place).fetchone()
-            if old and old[0] >= row.seq:
-                continue
+            old, content = now.get(row.place) or before.get(row.place), _content(row.value)
+            counted = usage[row.place[:2]]
+            if old is not None and old.value is not None:
+                if old.seq >= row.seq:
+                    continue
+                was = _content(old.value)
+                counted[0] -= 1
+                counted[1] -= was.size
+                if was.cid not in ("", content.cid):
+                    changed.dropped.append(Dropped(was.cid, now_ms))
+            counted[0] += row.value is not None
+            counted[1] += content.size
+            now[row.place], sizes[row.place] = row, content.size
             changed.rows.append(row)
-            new = _Content() if row.value is None else _content(row.value)
-            if row.value is None:
-                self._db.execute(f"DELETE FROM rows WHERE {where}", row.place)
-                self._db.execute("INSERT OR REPLACE INTO gone VALUES (?, ?, ?, ?, ?)", (*row.place, row.seq))
-            else:
-                values = (*row.place, row.seq, new.size, row.value)
-                self._db.execute("INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", values)
-            self._count(row.place, (row.value is not None) - bool(old), new.size - (old[1] if old else 0))
-            if old and (cid := _content(old[2]).cid) not in ("", new.cid):
-                changed.dropped.append(Dropped(cid, now_ms))
-        self._db.executemany("INSERT OR REPLACE INTO dropped VALUES (?, ?)", changed.dropped)
+        gone = [row for row in changed.rows if row.value is None]
+        self._db.executemany(f"DELETE FROM rows WHERE {_AT}", [row.place for row in gone])
+        self._insert("gone", [(*row.place, row.seq) for row in gone])
+        self._insert("rows", [(*place, seq, sizes[place], value) for place, seq, value in now.values() if value])
+        self._insert("dropped", changed.dropped)
+        self._db.executemany(
+            "INSERT INTO usage VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET rows = rows + excluded.rows, "
+            "bytes = bytes + excluded.bytes", [(*of, *more) for of, more in usage.items()],
+        )
         return changed
 
-    def _count(self, place: Place, rows: int, size: int) -> None:
-        self._db.execute(
-            "INSERT INTO usage VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET rows = rows + excluded.rows, "
-            "bytes = bytes + excluded.bytes", (place.kind, place.bucket, rows, size),
-        )
+    def _insert(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
+        """Many by one statement: after each one this thread waits for the interpreter's lock."""
+        for first in range(0, len(rows), _AT_ONCE):
+            some = rows[first : first + _AT_ONCE]
+            self._db.execute(f"INSERT OR REPLACE INTO {table} {_values(some)}", [*chain(*some)])
 
     def forget(self, now_ms: int, grace_ms: int, days: int) -> None:
         """Let go of what somebody might have wanted back, after `grace_ms`, and of what is gone for so many days."""
@@ -331,16 +357,20 @@ def _connect(path: Path) -> sqlite3.Connection:
         raise errors.NoSpace(f"cannot open the ledger {path}: {error}") from error
 
 
+def _values(rows: Sequence[tuple[Any, ...]]) -> str:
+    return "VALUES " + ", ".join([f"({', '.join('?' * len(rows[0]))})"] * len(rows))
+
+
 def _row(found: Sequence[Any]) -> Row:
     return Row(Place(*found[:4]), *found[4:6])
 
 
 class _Content(NamedTuple):
-    cid: str = ""
-    size: int = 0
+    cid: str
+    size: int
 
 
-def _content(value: str) -> _Content:
-    found = json.loads(value)
+def _content(value: str | None) -> _Content:
+    found = {} if value is None else json.loads(value)
     cid, size = found.get("cid", ""), found.get("size", 0)
     return _Content(cid if isinstance(cid, str) else "", size if type(size) is int else 0)

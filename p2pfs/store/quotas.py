@@ -22,7 +22,7 @@ class Quotas:
 
     def decide(self, change: Change, take: Callable[[Change], Place | None]) -> Place | None:
         """What `take` says of the change; if it would make a bucket larger than it may be, FULL and the bucket."""
-        growth: collections.Counter[str] = collections.Counter()
+        growth: dict[str, int] = collections.defaultdict(int)
         for place, value in change.rows:
             if place.bucket and self._limit(place.bucket):
                 old = self._row(place)
@@ -31,7 +31,7 @@ class Quotas:
             if size > 0 and self._used[bucket] + size > self._limit(bucket):
                 return Place(FULL, bucket)
         refused = take(change)
-        if refused is None:
+        if growth and refused is None:
             self._used.update(growth)
         return refused
 

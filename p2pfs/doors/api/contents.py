@@ -66,7 +66,7 @@ def put(question: Question) -> Response:
     check_form(request)
     sha256 = wanted_sha256(request, question.query.pop("sha256", None))
     with holding(request, node, name) as check:
-        upload = Upload(request, sha256, check)
+        upload = Upload(request.environ["wsgi.input"], sha256, check)
         stored = node.keep(upload.pieces, {**question.query, "name": name, "role": _role(question)})
     return Response(dump_json(plain(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
 
@@ -74,7 +74,7 @@ def put(question: Question) -> Response:
 def import_car(question: Question) -> Imported:
     """Take in the CAR in the body."""
     check_form(question.visit.request)
-    upload = Upload(question.visit.request, None, lambda: None)
+    upload = Upload(question.visit.request.environ["wsgi.input"])
     return question.visit.node.take_in(upload.pieces, {**question.query, "role": _role(question)})
 
 

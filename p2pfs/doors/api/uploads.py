@@ -16,6 +16,7 @@ from werkzeug.wrappers import Request
 from p2pfs import errors, green
 from p2pfs.core import wire
 from p2pfs.doors.failures import ConditionFailed
+from p2pfs.doors.incoming import Body
 from p2pfs.doors.node import Node
 
 PIECE_BYTES = 256 * 1024
@@ -36,10 +37,10 @@ class Upload:
     """
 
     def __init__(
-        self, request: Request, sha256: str | None, check: Callable[[], None], content: Any = None
+        self, body: Body, sha256: str | None = None, check: Callable[[], None] = lambda: None, content: Any = None
     ) -> None:
         """`check`: what has to hold at the end; it raises if it does not. `content` reads the body, if it is framed."""
-        self._input: Any = request.environ["wsgi.input"]
+        self._input = body
         self._content = content or self._input
         self._wanted = sha256
         self._digest = hashlib.sha256()
@@ -97,8 +98,7 @@ class Upload:
             return error
 
     def _finish(self) -> None:
-        found = self._digest.hexdigest()
-        if self._wanted not in (None, found):
+        if self._wanted is not None and (found := self._digest.hexdigest()) != self._wanted:
             raise errors.Corrupt(f"what came has the SHA-256 {found}, not {self._wanted}; nothing was stored")
         self._check()
 

@@ -40,7 +40,7 @@ def of_headers(headers: Mapping[str, str]) -> str:
     wanted = headers.get("x-amz-acl", "private")
     grants = [
         (_grantee(text), permission)
-        for name, permission in _HEADERS.items() for text in headers.get(name, "").split(",") if text.strip()
+        for name, permission in _HEADERS.items() if name in headers for text in headers[name].split(",") if text.strip()
     ]
     if grants:
         return _name(grants)

@@ -12,6 +12,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.core.rights import ROLES, Right
+from p2pfs.doors.incoming import Body
 from p2pfs.doors.node import Node
 from p2pfs.doors.s3.bodies import Payload
 from p2pfs.doors.s3.documents import MAX_BYTES
@@ -23,6 +24,7 @@ from p2pfs.doors.server import FIELDS
 from p2pfs.doors.shelf import Shelf
 
 MOST_SIGNERS = 1024
+NOTHING = Right(0)
 
 
 class Signers:
@@ -52,19 +54,25 @@ class Asked:
     """One request."""
 
     def __init__(
-        self, request: Request, node: Node, shelves: Shelves, signers: Signers, domains: list[str]
+        self, environ: dict[str, Any], node: Node, shelves: Shelves, signers: Signers, domains: list[str]
     ) -> None:
-        self.request = request
+        self._environ = environ
+        self.body: Body = environ["wsgi.input"]
         self.node = node
         self.shelves = shelves
-        self.method = request.method
+        self.method: str = environ["REQUEST_METHOD"]
         self.id = os.urandom(8).hex().upper()
         """Names the request in answers and in the log."""
         self._signers = signers
         self._domains = domains
-        self.headers: dict[str, str] = request.environ[FIELDS]
-        self.path, _, self.raw_query = request.environ["RAW_URI"].partition("?")
-        self.query = dict(parse_qsl(self.raw_query, keep_blank_values=True, errors="replace"))
+        self.headers: dict[str, str] = environ[FIELDS]
+        self.path, _, self.raw_query = environ["RAW_URI"].partition("?")
+        self.query = dict(parse_qsl(self.raw_query, keep_blank_values=True, errors="replace")) if self.raw_query else {}
+
+    @property
+    def request(self) -> Request:
+        """For what few operations ask: where it came from, and by which URL."""
+        return Request(self._environ)
 
     @functools.cached_property
     def address(self) -> Address:
@@ -112,7 +120,7 @@ class Asked:
 
     def may(self, right: Right) -> bool:
         """Does the access key's role have this right? Raises S3Error for a wrong signature."""
-        return not right & ~ROLES.get(self._signed[0]["role"], Right(0))
+        return right in ROLES.get(self._signed[0]["role"], NOTHING)
 
     def lack(self, right: Right, bucket: str) -> S3Error | None:
         """Why the access key does not allow this in that bucket, or at all; None: it does. Raises as `may`."""
@@ -126,12 +134,12 @@ class Asked:
 
     def payload(self, *also: str) -> Payload:
         """The body's content, checked as it comes; with these checksums of it."""
-        return Payload(self.request.environ["wsgi.input"], self.headers, self._signed[1], also)
+        return Payload(self.body, self.headers, self._signed[1], also)
 
     def document(self, without: str = "\0") -> bytes:
         """The body, where it is a short document; headers that begin so are of something else. Raises S3Error."""
         headers = {name: value for name, value in self.headers.items() if not name.startswith(without)}
-        payload, pieces, size = Payload(self.request.environ["wsgi.input"], headers, self._signed[1]), [], 0
+        payload, pieces, size = Payload(self.body, headers, self._signed[1]), [], 0
         while piece := payload.read(64 * 1024):
             size += len(piece)
             if size > MAX_BYTES:

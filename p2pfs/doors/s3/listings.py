@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Iterable, Sequence
 from typing import Any
 
@@ -77,9 +78,13 @@ def common_prefixes(prefixes: Sequence[str], name: Any) -> list[tuple[str, Any]]
 
 def _content(it: Object, key: str, has_owner: bool) -> Written:
     # A page has a thousand of them: made of pairs, they take most of its time.
-    algorithm = next((f"<ChecksumAlgorithm>{text(name)}</ChecksumAlgorithm>" for name in it.sums if name != "type"), "")
     return Written(
         f"<Contents><Key>{text(key)}</Key><LastModified>{iso(it.at)}</LastModified>"
-        f'<ETag>"{text(it.etag)}"</ETag><Size>{it.length}</Size>{algorithm}{_OWNER if has_owner else ""}'
-        "<StorageClass>STANDARD</StorageClass></Contents>"
+        f'<ETag>"{text(it.etag)}"</ETag><Size>{it.length}</Size>{_algorithm(*it.sums)}'
+        f"{_OWNER if has_owner else ''}<StorageClass>STANDARD</StorageClass></Contents>"
     )
+
+
+@functools.lru_cache
+def _algorithm(*sums: str) -> str:
+    return next((f"<ChecksumAlgorithm>{text(name)}</ChecksumAlgorithm>" for name in sums if name != "type"), "")

@@ -57,6 +57,8 @@ def check_key(key: str) -> str:
 
 def _decoded(raw: str) -> str:
     """Servers give the bytes of a path as Latin-1."""
+    if raw.isascii() and "%" not in raw:
+        return raw
     try:
         return unquote_to_bytes(raw.encode("latin-1")).decode()
     except UnicodeError:

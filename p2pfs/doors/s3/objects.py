@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import parse_qsl
 
+from werkzeug.http import parse_range_header
+
 from p2pfs import errors
 from p2pfs.core.cid import CID
 from p2pfs.core.ledger import Place
@@ -38,6 +40,7 @@ KEPT_HEADERS = {
         "Content-Type", "Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control", "Expires",
     )
 }
+_BLANK = Object("", 0, 0, 0)
 
 
 # --- writing -----------------------------------------------------------------------------------------
@@ -54,7 +57,7 @@ def put(asked: Asked) -> Response:
         check(shelves.bucket_and(asked.bucket, Place(rows.OBJECT, asked.bucket, asked.key))[1][0])
     content = None
     if key is None and 0 < (payload.size or 0) <= MAX_SMALL:
-        content = Upload(asked.request, None, lambda: None, payload).whole()
+        content = Upload(asked.body, content=payload).whole()
         kept = _checked(described.but(size=len(content)), payload)
     else:
         kept = keep(asked, payload, described, key)
@@ -66,7 +69,7 @@ def put(asked: Asked) -> Response:
 
 def keep(asked: Asked, payload: Payload, described: Object, key: CustomerKey | None) -> Object:
     """Store a body's content durably, for nobody yet; the same object with what is known of it then."""
-    upload = Upload(asked.request, None, lambda: None, payload)
+    upload = Upload(asked.body, content=payload)
     if key is not None:
         return sealing.keep(asked.node, upload.pieces, described, key)
     return _checked(keep_plain(asked, upload.pieces, described), payload)
@@ -109,12 +112,13 @@ def describe(asked: Asked, headers: Mapping[str, str]) -> Object:
     kept = {name: headers.get(key, "") for key, name in KEPT_HEADERS.items()}
     kept["Content-Encoding"] = kept_encoding(headers)
     meta = {key.removeprefix("x-amz-meta-"): value for key, value in headers.items() if key.startswith("x-amz-meta-")}
-    if sum(len(key) + len(value) for key, value in meta.items()) > MOST_META_BYTES:
+    if meta and sum(len(key) + len(value) for key, value in meta.items()) > MOST_META_BYTES:
         raise S3Error("MetadataTooLarge", MaxSizeAllowed=str(MOST_META_BYTES))
-    tags = check_tags(dict(parse_qsl(headers.get("x-amz-tagging", ""), keep_blank_values=True)), MOST_OBJECT_TAGS)
+    tagging = headers.get("x-amz-tagging")
+    tags = check_tags(dict(parse_qsl(tagging, keep_blank_values=True)), MOST_OBJECT_TAGS) if tagging else {}
     lock = locking.of_headers(headers, rows.now_ms())
     kept = {name: value for name, value in kept.items() if value}
-    return Object("", 0, 0, 0, headers=kept, meta=meta, tags=tags, lock=lock, acl=acl)
+    return _BLANK.but(headers=kept, meta=meta, tags=tags, lock=lock, acl=acl)
 
 
 def check_tags(tags: dict[str, str], most: int) -> dict[str, str]:
@@ -186,7 +190,7 @@ def _range(asked: Asked, found: Object, headers: dict[str, str]) -> tuple[int, i
     """First byte, the one after the last, and the status."""
     if "partNumber" in asked.query:
         return _part(asked.query["partNumber"], found, headers)
-    wanted = asked.request.range
+    wanted = parse_range_header(asked.headers.get("range"))
     if wanted is None or len(wanted.ranges) != 1 or wanted.units != "bytes":
         return 0, found.length, 200
     part = wanted.range_for_length(found.length)

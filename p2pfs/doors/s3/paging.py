@@ -78,13 +78,13 @@ def page(after: After[AnyRow], wish: Wish) -> Page[AnyRow]:
                 return Page(rows, prefixes, "")
             if len(rows) + len(prefixes) == wish.max_entries:
                 return Page(rows, prefixes, last)
-            last = _entry(row.key, wish)
-            if _is_common(last, wish):
+            if wish.delimiter and _is_common(row.key, wish):
+                last = _entry(row.key, wish)
                 prefixes.append(last)
                 at = _end(last)
             else:
                 rows.append(row)
-                at = last
+                at = last = row.key
         if len(found) <= wish.max_entries:
             return Page(rows, prefixes, "")
 

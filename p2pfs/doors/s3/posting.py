@@ -43,7 +43,7 @@ class Limits(NamedTuple):
 
 def post(asked: Asked) -> Response:
     """PostObject."""
-    form = Form(asked.request.environ["wsgi.input"], asked.headers.get("content-type", ""))
+    form = Form(asked.body, asked.headers.get("content-type", ""))
     fields = form.fields
     is_signed = not SIGNING.isdisjoint(fields)
     if is_signed:

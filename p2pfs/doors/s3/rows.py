@@ -16,6 +16,7 @@ from typing import Any
 
 from werkzeug.http import http_date
 
+from p2pfs.core import wire
 from p2pfs.core.ledger import MAX_VALUE_BYTES, Place, Row
 from p2pfs.doors.s3.refusals import S3Error
 
@@ -114,9 +115,9 @@ class Object:
 
     def but(self, **other: Any) -> Object:
         """The same with other values, as `dataclasses.replace` has it, in a fifth of the time."""
-        assert other.keys() <= vars(self).keys()
         made = Object.__new__(Object)
-        vars(made).update(vars(self), **other)
+        made.__dict__ = vars(self) | other
+        assert len(vars(made)) == len(vars(self)), "no such field"
         return made
 
     def value(self) -> str:
@@ -185,8 +186,8 @@ def packed(sizes: list[int]) -> list[Any]:
 
 
 def _dump(row: Any, *without: str) -> str:
-    kept = {name: value for name, value in vars(row).items() if name not in without and value not in ("", 0, {}, [])}
-    text = json.dumps(kept, separators=(",", ":"))
+    kept = {name: value for name, value in vars(row).items() if value and name not in without}
+    text = wire.dump_json(kept).decode()
     if len(text) > MAX_VALUE_BYTES:
         raise S3Error("MetadataTooLarge", f"{len(text)} bytes would be kept beside content; {MAX_VALUE_BYTES} fit")
     return text
@@ -199,17 +200,19 @@ def to_bucket(row: list[Any]) -> Bucket:
 
 def to_object(row: list[Any]) -> Object:
     """From a row as the node sends it."""
-    return to_objects([row])[0]
+    return _object(row, json.loads(row[5]))
 
 
 def to_objects(rows: list[list[Any]]) -> list[Object]:
-    """As `to_object`, of a whole page: read at once, and made without __init__, it takes a third of the time."""
-    found = []
-    for row, told in zip(rows, json.loads(f"[{','.join(row[5] for row in rows)}]"), strict=True):
-        made = Object.__new__(Object)
-        vars(made).update(_UNTOLD, key=row[2], seq=row[4], **told)
-        found.append(made)
-    return found
+    """As `to_object`, of a whole page, whose values are read at once."""
+    return list(map(_object, rows, json.loads(f"[{','.join([row[5] for row in rows])}]")))
+
+
+def _object(row: list[Any], told: dict[str, Any]) -> Object:
+    made = Object.__new__(Object)  # __init__ takes three times as long
+    made.__dict__ = _UNTOLD | told
+    made.key, made.seq = row[2], row[4]
+    return made
 
 
 _UNTOLD = vars(Object("", 0, 0, 0, is_null=False))

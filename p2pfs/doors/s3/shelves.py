@@ -208,9 +208,9 @@ class Shelves:
             change = Change(((written.place(bucket_name), written.value()),), ((bucket_place(bucket_name), seen.seq),))
         if content is not None:
             kept = self._small.write(content, change)
-            new = new.but(cid=kept.cid, blocks=1, replicas=kept.replicas)
             if isinstance(kept.outcome, int):
                 return written.but(cid=kept.cid, blocks=1, replicas=kept.replicas)
+            new = new.but(cid=kept.cid, blocks=1, replicas=kept.replicas)
         elif change is not None and not isinstance(self._node.change(change), Place):
             return written
 

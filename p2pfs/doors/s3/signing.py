@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import base64
 import functools
-import hashlib
 import hmac
 import re
 from collections.abc import Mapping
@@ -20,6 +19,7 @@ from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from p2pfs.core.sha256 import sha256
 from p2pfs.doors.s3.refusals import S3Error
 
 MAX_SKEW_S = 15 * 60
@@ -28,8 +28,9 @@ UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 _V4 = "AWS4-HMAC-SHA256"
 _TIME = re.compile("[0-9]{8}T[0-9]{6}Z")
 _EPOCH = datetime.fromtimestamp(0, UTC)
-_NO_SHA256 = hashlib.sha256().hexdigest()
+_NO_SHA256 = sha256().digest().hex()
 _SECONDS = re.compile("[0-9]{1,11}")
+_UNESCAPED = re.compile("[A-Za-z0-9/_.~-]*")
 
 SUBRESOURCES = frozenset((
     "accelerate", "acl", "analytics", "cors", "defaultObjectAcl", "delete", "inventory", "lifecycle", "location",
@@ -115,7 +116,7 @@ def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], n
     several times are joined by commas, all bytes are Latin-1. `host_bucket` is the bucket that only the host names.
     Raises S3Error for a claim that cannot be read, that is too old, or does not hold yet.
     """
-    parameters = _parameters(query)
+    parameters = _parameters(query) if query else []
     names = dict(reversed(parameters))  # the first of a name counts
     request = _Request(method, path, parameters, names, headers, now, host_bucket)
     authorization = headers.get("authorization", "")
@@ -230,22 +231,34 @@ def _v4_in_url(request: _Request) -> Claim:
 
 def _v4(request: _Request, access_key: str, scope: str, time: datetime, signed: str, payload: str,
         signature: str) -> Claim:
-    names = signed.split(";")
-    wanted = {name for name in request.headers if name == "host" or name.startswith("x-amz-")}
+    headers, path = request.headers, request.path
+    if not _UNESCAPED.fullmatch(path):
+        path = _escaped(unquote_to_bytes(_raw(path)).decode("latin-1"), "/")
+    query = _canonical_query(request.parameters) if request.parameters else ""
+    fields = [f"{name}:{_trimmed(headers.get(name, ''))}" for name in _signed_names(signed, tuple(headers))]
+    canonical = "\n".join((request.method, path, query, *fields, "", signed, payload))
+    text = "\n".join((_V4, _stamp(time), scope, sha256(_raw(canonical)).digest().hex()))
+    return Claim(access_key, 4, False, None, scope, text, canonical, signature)
+
+
+def _canonical_query(parameters: list[tuple[str, str]]) -> str:
+    escaped = sorted((_escaped(name), _escaped(value)) for name, value in parameters)
+    return "&".join(f"{name}={value}" for name, value in escaped if name != "X-Amz-Signature")
+
+
+@functools.lru_cache(32)  # a client says the same with each request
+def _signed_names(signed: str, sent: tuple[str, ...]) -> tuple[str, ...]:
+    """Raises S3Error when a header was sent that has to be among them, and is not."""
+    names = tuple(signed.split(";"))
+    wanted = {name for name in sent if name == "host" or name.startswith("x-amz-")}
     unsigned = wanted - {*names, "x-amz-content-sha256"}  # which is signed as `payload`
     if unsigned:
         raise S3Error("AccessDenied", "There were headers present in the request which were not signed",
                       HeadersNotSigned=", ".join(sorted(unsigned)))
-    parameters = sorted((_escaped(name), _escaped(value)) for name, value in request.parameters)
-    query = "&".join(f"{name}={value}" for name, value in parameters if name != "X-Amz-Signature")
-    canonical = "\n".join((
-        request.method, _escaped(unquote_to_bytes(_raw(request.path)).decode("latin-1"), "/"), query,
-        *(f"{name}:{_trimmed(request.headers.get(name, ''))}" for name in names), "", signed, payload,
-    ))
-    text = "\n".join((_V4, _stamp(time), scope, hashlib.sha256(_raw(canonical)).hexdigest()))
-    return Claim(access_key, 4, False, None, scope, text, canonical, signature)
+    return names
 
 
+@functools.lru_cache(32)
 def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
     """Access key, which may have slashes, and scope."""
     parts = text.rsplit("/", 4)
@@ -359,7 +372,15 @@ def _iso(time: datetime) -> str:
 
 
 def _hmac(key: bytes, text: str) -> bytes:
-    return hmac.digest(key, _raw(text), "sha256")
+    signing = _keyed(key).copy()
+    signing.update(_raw(text))
+    return signing.digest()
+
+
+@functools.lru_cache
+def _keyed(key: bytes) -> hmac.HMAC:
+    """OpenSSL 3 takes longer to begin one than to sign."""
+    return hmac.new(key, digestmod="sha256")
 
 
 def _raw(text: str) -> bytes:

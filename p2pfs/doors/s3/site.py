@@ -7,8 +7,6 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from werkzeug.wrappers import Request
-
 from p2pfs import errors
 from p2pfs.core.rights import Right
 from p2pfs.doors import tallies
@@ -30,7 +28,7 @@ from p2pfs.doors.s3 import (
     uploads,
     versions,
 )
-from p2pfs.doors.s3.asking import Asked, Signers
+from p2pfs.doors.s3.asking import NOTHING, Asked, Signers
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.shelves import Shelves
@@ -38,8 +36,6 @@ from p2pfs.doors.s3.shelves import Shelves
 log = logging.getLogger(__name__)
 
 ROOM = "s3"
-NOTHING = Right(0)
-"""The operation looks itself who signed, or anybody may."""
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 
 
@@ -52,6 +48,7 @@ class Operation(NamedTuple):
     query: tuple[str, ...]
     """Any of these parameters makes it this one; none: whatever is left."""
     needs: Right
+    """NOTHING: the operation looks itself who signed, or anybody may."""
     action: str
     """What policies call it; a star stands for Get, or Put."""
     do: Callable[[Asked], Response]
@@ -147,14 +144,14 @@ class S3Site:
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Answer one request."""
-        request, began = Request(environ), time.monotonic()
-        asked = Asked(request, self._node, self._shelves, self._signers, self._domains)
+        began = time.monotonic()
+        asked = Asked(environ, self._node, self._shelves, self._signers, self._domains)
         response = self._answer(asked)
         response.headers["x-amz-request-id"] = asked.id
         response.headers.setdefault("Server", "p2pfs")
         response.headers.update(cors.headers(asked))
         environ[tallies.ROOM] = ROOM
-        tallies.count(ROOM, request.method, response.status_code, time.monotonic() - began)
+        tallies.count(ROOM, asked.method, response.status_code, time.monotonic() - began)
         return response(environ, start_response)
 
     @staticmethod
@@ -182,7 +179,7 @@ def find(asked: Asked) -> Operation:
     if strange := UNKNOWN.intersection(asked.query):
         raise S3Error("NotImplemented", f"?{min(strange)} is not there")
     for operation in _BY_METHOD.get((about, asked.method), ()):
-        if not operation.query or not asked.query.keys().isdisjoint(operation.query):
+        if not operation.query or (asked.query and not asked.query.keys().isdisjoint(operation.query)):
             return operation
     raise S3Error("MethodNotAllowed", Method=asked.method, ResourceType=about.upper())
 

@@ -12,8 +12,10 @@ from p2pfs.doors.node import Node
 
 AT_ONCE = 4
 """Messages of a kind on their way."""
-WORTH = 12
-"""So many requests are worth a message of their own while another one is answered: each costs all nodes some work."""
+WORTH_READS = 8
+"""So many requests are worth a message of their own while another one is answered."""
+WORTH_WRITES = 16
+"""Each message of these costs all nodes two syncs."""
 MOST_READ = 32
 ANSWER_S = 60.0
 
@@ -34,11 +36,11 @@ class SmallObjects:
         self._node = node
         group = green.Group("small-objects")
         self._writes: Batcher[tuple[Change | None, bytes], Written] = Batcher(
-            group, "write", self._write, batches.BYTES, AT_ONCE, worth=WORTH,
+            group, "write", self._write, batches.BYTES, AT_ONCE, worth=WORTH_WRITES,
             weigh=lambda item: batches.weight(len(item[1]) + sum(len(value or "") for _, value in _rows(item[0]))),
         )
         self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
-            group, "read", self._read, MOST_READ, AT_ONCE, worth=WORTH
+            group, "read", self._read, MOST_READ, AT_ONCE, worth=WORTH_READS
         )
 
     def write(self, content: bytes, change: Change | None) -> Written:

@@ -28,6 +28,8 @@ HUNT_S = 10.0
 """What is not found so soon is left out: who asked waits for an answer, and reads the rest one by one."""
 HUNTS = 8
 """Blocks hunted at once for one reader."""
+MESSAGE_BLOCKS = 32
+"""To ask one more member takes as much work as so many blocks more from one that is asked anyway."""
 
 Found = dict[CID, bytes]
 
@@ -74,10 +76,15 @@ class SmallReader:
 
     def _ask_owners(self, cids: list[CID], found: Found) -> None:
         questions: dict[Peer, list[CID]] = collections.defaultdict(list)
+
+        def cost(peer: Peer) -> float:
+            asked = len(questions[peer])
+            return peer.cost * (1 + asked if asked else MESSAGE_BLOCKS)
+
         for cid in cids:
             owners = self._cluster.owner_peers(cid.shard, self._copies())
             if willing := [peer for peer in owners if not peer.is_avoided]:
-                questions[min(willing, key=lambda peer: peer.cost * (1 + len(questions[peer])))].append(cid)
+                questions[min(willing, key=cost)].append(cid)
         green.wait([
             self._group.spawn(f"gets-{peer.member.name}", self._ask, peer, asked, found)
             for peer, asked in questions.items() if asked
@@ -93,7 +100,8 @@ class SmallReader:
         except errors.P2pfsError as error:
             log.info("no small blocks from %s: %s", peer.member.name, error)
             return
-        right = self._local.run(_verified, cids, blocks)
+        is_little = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashed sooner than a job is back
+        right = _verified(cids, blocks) if is_little else self._local.run(_verified, cids, blocks)
         if len(right) < len(blocks):
             metrics.BLOCKS_CORRUPT.inc()
             peer.accuse("sent wrong bytes for a small block, or others than it was asked for")
@@ -132,7 +140,7 @@ class SmallReader:
 
 
 def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> Found:
-    """Those of the blocks that were asked for and have the right bytes; a native job."""
+    """Those of the blocks that were asked for and have the right bytes."""
     asked = set(cids)
     return {cid: bytes(data) for cid, data in blocks.items() if cid in asked and matches(cid.multihash, data)}
 

@@ -87,7 +87,8 @@ def objects(services: Services, session: Session, line: Line) -> None:
     if len(places) > MOST_OBJECTS:
         raise errors.TooBig(f"{len(places)} objects were asked for, at most {MOST_OBJECTS} at once")
     services.desk.refresh()
-    rows = services.keeping.read(lambda reader: [reader.row(place) for place, _ in places])
+    there = services.keeping.read(lambda reader: reader.rows_at(place for place, _ in places))
+    rows = [there.get(place) for place, _ in places]
     cids: list[CID | None] = []
     for row, (_, is_read) in zip(rows, places, strict=True):
         value = value_of(row) if row is not None and is_read else {}

@@ -71,6 +71,15 @@ def test_another_batch_goes_beside_one_only_if_it_is_worth_it(group: green.Group
     assert slow.batches[2:] == [[6]] and answers == [2]
 
 
+def test_a_crowd_does_not_stay_one_batch(group: green.Group) -> None:
+    slow = Slow()
+    answers = ask(group, Batcher(group, "doubled", slow, most=10, at_once=4, worth=2), 1, 2, 4, 5, 6)
+    slow.may_answer.set()
+    assert group.join(30)
+    assert slow.batches == [[1, 2], [4, 5], [6]]
+    assert sorted(answers) == [2, 4, 8, 10, 12]
+
+
 def test_several_batches_are_on_their_way_at_once(group: green.Group) -> None:
     slow = Slow()
     batcher = Batcher(group, "doubled", slow, most=2, at_once=2)

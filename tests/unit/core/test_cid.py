@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import hashlib
 
@@ -145,3 +146,11 @@ def test_what_was_pasted_wrongly_is_told_from_what_is_no_cid() -> None:
     for first in "0bf":
         with pytest.raises(errors.BadCid, match=f"SHA-256; a file is named by it so: sha256:{first}"):
             CID.parse(first + "a" * 63)
+
+
+def test_text_of_every_length_is_the_base32_of_the_standard_library() -> None:
+    for size in range(mh.MAX_IDENTITY_BYTES + 1):
+        for code in (mh.IDENTITY, mh.SHA2_256):
+            cid = CID(RAW, mh.multihash(code, hashlib.shake_128(b"%d" % size).digest(size)))
+            assert str(cid) == "b" + base64.b32encode(cid.encode()).decode().rstrip("=").lower()
+            assert CID.parse(str(cid)) == cid
