@@ -13,7 +13,7 @@ import struct
 import threading
 from collections.abc import Iterable, Iterator
 
-from p2pfs.core.multihash import Multihash, matches
+from p2pfs.core.multihash import SIZES, Multihash, matches
 from p2pfs.store.files import make_folder, sync_file_system, sync_folder
 
 log = logging.getLogger(__name__)
@@ -152,13 +152,13 @@ class _Log:
 
 
 def _records(view: memoryview) -> Iterator[Block]:
-    """Up to the first that was not written as a whole."""
+    """Up to the first that was not written as a whole: a loss of power may leave zeros there, or anything."""
     at = 0
     while at + _HEAD.size <= len(view):
         name_bytes, data_bytes = _HEAD.unpack_from(view, at)
         at += _HEAD.size
         block, data = bytes(view[at : at + name_bytes]), view[at + name_bytes : at + name_bytes + data_bytes]
         at += name_bytes + data_bytes
-        if at > len(view) or not matches(block, data):
+        if at > len(view) or not block or block[0] not in SIZES or not matches(block, data):
             return
         yield block, data

@@ -47,6 +47,16 @@ def test_a_torn_end_of_a_log_is_left_out(tmp_path: Path) -> None:
     assert sum(DiskStore(tmp_path).has(block) for block, _ in BLOCKS) >= len(BLOCKS) - 1
 
 
+@pytest.mark.parametrize("tail", [bytes(4096), b"\x02\0\0\0\1abc", b"\x02\0\0\0\0\0\0"], ids=len)
+def test_a_log_that_grew_and_never_got_its_bytes_holds_up_no_start(tmp_path: Path, tail: bytes) -> None:
+    DiskStore(tmp_path).put_many(BLOCKS)
+    (log,) = (tmp_path / "recent").iterdir()
+    log.write_bytes(log.read_bytes() + tail)
+    lose_power(tmp_path)
+    again = DiskStore(tmp_path)
+    assert [bytes(BUFFER[: again.read(block, BUFFER)]) for block, _ in BLOCKS] == DATA
+
+
 def test_a_clean_stop_leaves_no_log(tmp_path: Path) -> None:
     store = DiskStore(tmp_path)
     store.put_many(BLOCKS)
