@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from kit.scale import blocks, members, messages, pins, real
+from kit.scale import blocks, members, messages, objects, pins, real
 from kit.scale.measure import Row
 
 SIZES = (10, 1000, 10_000, 100_000, 1_000_000)
@@ -24,6 +24,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[Row]]]] = 
     "audit3": (SIZES[2:4], lambda folder, size: blocks.audit(folder, size, 3)),
     "catalog": (SIZES, pins.catalog),
     "node": (SIZES, pins.node),
+    "objects": ((10_000, 1_000_000, 10_000_000), objects.bucket),
     "gossip": (MEMBERS, lambda _, size: members.gossip(size)),
     "orders": (MEMBERS, lambda _, size: members.orders(size)),
     "messages": ((1, 3, 5), messages.per_block),

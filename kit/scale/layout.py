@@ -8,11 +8,15 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs.core.cid import CID, RAW
+from p2pfs.core.keepers_log import Entry
 from p2pfs.core.layout import BalancedLayout, Link
+from p2pfs.core.ledger import Place, Row
 from p2pfs.core.multihash import SHA2_256, digest_of, multihash
 from p2pfs.core.pins import Pin
 from p2pfs.core.profile import profile
+from p2pfs.doors.s3.rows import OBJECT, Object
 from p2pfs.store.catalog import Catalog
+from p2pfs.store.keeping import KeptLedger, command
 from p2pfs.store.layout import SHARD_FOLDERS
 
 LEAF_BYTES = 32
@@ -61,13 +65,31 @@ def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
 
 def fill_pins(data_dir: Path, pins: int) -> None:
     """So many pins of small files."""
+    with_pins(data_dir, some_pins(pins, small_files(data_dir, min(ROOTS, pins))))
+
+
+def small_files(data_dir: Path, count: int) -> list[CID]:
+    """So many of one block each."""
     make_folders(data_dir)
     roots = []
-    for _ in range(min(ROOTS, pins)):
+    for _ in range(count):
         data = os.urandom(LEAF_BYTES)
         roots.append(CID(RAW, multihash(SHA2_256, data)))
         write_block(data_dir, roots[-1], data)
-    with_pins(data_dir, some_pins(pins, roots))
+    return roots
+
+
+def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
+    """So many small objects in a bucket of a node that is alone and does not run, a thousand by each change."""
+    roots = small_files(data_dir, min(ROOTS, objects))
+    values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
+    ledger = KeptLedger(data_dir / "ledger.sqlite")
+    level = ledger.level
+    for first in range(0, objects, 1000):
+        level = level._replace(seq=level.seq + 1)
+        rows = (Row(Place(OBJECT, bucket, f"many/{it:09}"), 0, values[it % ROOTS]) for it in range(first, first + 1000))
+        ledger.apply([Entry(level.seq, level.term, command(rows))], level)
+    ledger.close()
 
 
 def some_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:

@@ -146,7 +146,7 @@ class Inventory:
 
         Raises OSError when what was written cannot be read.
         """
-        lives = list(map(Live._make, self._records(number)))
+        lives = list(map(Live._make, dict.fromkeys(self._records(number))))
         found = {live.block: live for live in lives}
         if len(found) < len(lives):
             for live in lives:
