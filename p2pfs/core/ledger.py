@@ -7,6 +7,7 @@ Each says which rows must still be as its writer saw them, and is done as a whol
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -64,6 +65,11 @@ class Change(NamedTuple):
     empty: tuple[tuple[str, str], ...] = ()
     """Kinds and buckets of which there may be no row."""
 
+    @property
+    def weight(self) -> int:
+        """Of its rows together."""
+        return sum(weight(*row) for row in self.rows)
+
     def to_wire(self) -> dict[str, Any]:
         """A JSON object."""
         return {
@@ -84,6 +90,11 @@ class Change(NamedTuple):
             tuple((place, _number(seq, THERE)) for place, seq in map(_five, seen)),
             tuple((place.kind, place.bucket) for place in map(_place, empty)),
         )
+
+
+def weight(place: Place, value: str | None) -> int:
+    """No fewer bytes than a row takes in a message, where a letter may take six."""
+    return 64 + len(json.dumps(f"{place.kind}{place.bucket}{place.key}{value}"))
 
 
 def _five(value: object) -> tuple[Place, object]:

@@ -153,7 +153,12 @@ class Node(Client):
 
     def rows(self, **wish: Any) -> dict[str, Any]:
         """Rows of the ledger, as new as anybody's; the questions are those of ROWS."""
-        return self._tell("ROWS", wish)
+        answer = rest = self._tell("ROWS", wish)
+        while rest.pop("is_cut", False):
+            found = answer["rows"]
+            rest = self._tell("ROWS", wish | {"after": found[-1][:4], "limit": wish["limit"] - len(found)})
+            found += rest["rows"]
+        return answer
 
     def change(self, change: Change) -> int | Place:
         """Change rows; the number that the change got, or the place that was not as it was seen."""

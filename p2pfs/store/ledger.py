@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.keepers_log import Level, Page
-from p2pfs.core.ledger import Change, Overlay, Place, Row
+from p2pfs.core.ledger import Change, Overlay, Place, Row, weight
 from p2pfs.store.database import is_damage, quarantine
 from p2pfs.store.quotas import Quotas
 
@@ -173,7 +173,7 @@ class LedgerReader:
                         return Page(since, up_to, level), rows
                     rows.append(row)
                     up_to = row.seq
-                    size += 64 + len(row.place.key) + len(row.value or "")
+                    size += weight(row.place, row.value)
                 return Page(since, level.seq, level), rows
             finally:
                 self._db.execute("COMMIT")

@@ -81,6 +81,19 @@ def test_listing(door: Door) -> None:
     assert listed(door, prefix="l/") == ([], [])
 
 
+def test_long_keys_and_much_metadata_fit_into_messages(door: Door) -> None:
+    """A letter beyond ASCII takes six bytes in JSON: these rows are more than a message holds."""
+    assert door("PUT", "/wordy").status == 200
+    keys = [f"{number:03}{'я' * 500}" for number in range(150)]
+    with ThreadPoolExecutor(len(keys)) as threads:
+        puts = threads.map(lambda key: door("PUT", f"/wordy/{key}", b"x", headers={"Content-Type": "x" * 12_000}), keys)
+        assert {put.status for put in puts} == {200}
+    for query in ({}, {"list-type": "2"}, {"versions": ""}):
+        answer = door("GET", "/wordy", query=query)
+        assert answer.outcome == (200, "")
+        assert answer.texts("}Key") == keys
+
+
 def test_conditions_have_one_winner(door: Door) -> None:
     new = {"If-None-Match": "*"}
     with ThreadPoolExecutor(6) as threads:

@@ -16,7 +16,8 @@ WORTH_READS = 8
 """So many requests are worth a message of their own while another one is answered."""
 WORTH_WRITES = 16
 """Each message of these costs all nodes two syncs."""
-MOST_READ = 32
+MOST_READ = 24
+"""So many rows, as large as they may be, fit into an answer beside their contents."""
 ANSWER_S = 60.0
 
 
@@ -36,8 +37,7 @@ class SmallObjects:
         self._node = node
         group = green.Group("small-objects")
         self._writes: Batcher[tuple[Change | None, bytes], Written] = Batcher(
-            group, "write", self._write, batches.BYTES, AT_ONCE, worth=WORTH_WRITES,
-            weigh=lambda item: batches.weight(len(item[1]) + sum(len(value or "") for _, value in _rows(item[0]))),
+            group, "write", self._write, batches.BYTES, AT_ONCE, _weight, WORTH_WRITES
         )
         self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
             group, "read", self._read, MOST_READ, AT_ONCE, worth=WORTH_READS
@@ -60,8 +60,9 @@ class SmallObjects:
         return [(row, None if data is None else bytes(data)) for row, data in found]
 
 
-def _rows(change: Change | None) -> tuple[tuple[Place, str | None], ...]:
-    return () if change is None else change.rows
+def _weight(item: tuple[Change | None, bytes]) -> int:
+    change, content = item
+    return batches.weight(len(content) + (0 if change is None else change.weight))
 
 
 def _written(row: dict[str, Any]) -> Written | errors.P2pfsError:

@@ -189,7 +189,7 @@ def check_quota(outcome: Outcome) -> None:
 
 
 def _weight_of_all(changes: list[Change]) -> int:
-    return sum(100 + len(place.key) + len(value or "") for change in changes for place, value in change.rows)
+    return sum(change.weight for change in changes)
 
 
 def _divided(outcomes: list[Outcome], parts: list[list[Change]]) -> list[list[Outcome]]:

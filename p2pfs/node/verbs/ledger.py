@@ -52,12 +52,16 @@ def rows(services: Services, session: Session, line: Line) -> None:
     """ROWS: several questions at once, answered as of one moment.
 
     `places`: the rows there, or null. `after`, `limit`, `until`: the next rows of a kind and bucket. `usage`: how many
-    rows of a kind a bucket has, and their bytes. `is_old_enough`: do not ask the clerk first.
+    rows of a kind a bucket has, and their bytes. `is_old_enough`: do not ask the clerk first. An answer says `is_cut`
+    when not all rows up to `limit` fit into it.
     """
     wish = wire.parse_json(session.body(), dict)
     if not wish.get("is_old_enough"):
         services.desk.refresh()
-    session.reply(wire.dump_json(services.keeping.read(lambda reader: _answer(reader, wish))))
+    answer = services.keeping.read(lambda reader: _answer(reader, wish))
+    while len(body := wire.dump_json(answer)) > wire.MAX_BLOCK and len(found := answer.get("rows", ())) > 1:
+        answer |= {"rows": found[: max(1, len(found) * wire.MAX_BLOCK // len(body))], "is_cut": True}
+    session.reply(body)
 
 
 def _answer(reader: LedgerReader, wish: dict[str, Any]) -> dict[str, Any]:

@@ -18,7 +18,7 @@ from p2pfs.node.transfer.place import Copies
 from p2pfs.node.verbs.services import Services
 
 MOST_OBJECTS = 32
-"""Of one answer: so many rows, as large as they may be, fit into it beside their contents."""
+"""Of one answer."""
 
 
 def write(services: Services, session: Session, line: Line) -> None:

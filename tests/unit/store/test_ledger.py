@@ -222,3 +222,11 @@ def test_nothing_is_written_where_the_disk_is_not_mounted(tmp_path: Path) -> Non
         kept.write(Write(1, "a/1"))
     assert not (tmp_path / "format").exists()
     kept.close()
+
+
+@pytest.mark.parametrize("key", ["я" * 500, "\x01" * 1000, "😀" * 250], ids=["cyrillic", "control", "emoji"])
+def test_a_page_is_measured_in_the_bytes_that_travel(kept: KeptLedger, key: str) -> None:
+    for seq in range(1, 200):
+        apply(kept, seq, (Place("object", "b", f"{key}{seq}"), value(seq)))
+    _, rows = kept.news(0)
+    assert 0.9 < len(json.dumps([row.to_wire() for row in rows])) / ledger.PAGE_BYTES < 1.02
