@@ -35,6 +35,7 @@ from kit.peers.syncthing import Syncthing
 from kit.peers.table import Result, markdown
 from kit.peers.tahoe import Tahoe
 from kit.processes import MIB
+from kit.scale.measure import seconds_of
 
 PEERS: dict[str, type[Peer]] = {
     "p2pfs": P2pfs, "seaweedfs": SeaweedFS, "glusterfs": GlusterFS, "syncthing": Syncthing, "libtorrent": Libtorrent,
@@ -48,8 +49,10 @@ def one_run(peer: Peer, result: Result, place: Path) -> None:
     tree = small_tree(place / "tree", result.files)
     back, back_tree = place / "back" / "data.bin", place / "back" / "the-tree"
     back.parent.mkdir()
-    result.add("store", peer.store(file))
-    os.sync()  # what one leaves unwritten is no load for the next job
+    stored = peer.store(file)
+    rest_s = seconds_of(os.sync)  # what one leaves unwritten is no load for the next job
+    result.add("store", stored)
+    result.add("synced_store", stored and stored._replace(seconds=stored.seconds + rest_s))
     result.add("fetch", peer.fetch(file, back))
     if not filecmp.cmp(file, back, shallow=False):
         raise RuntimeError(f"{peer.name} returned another file")

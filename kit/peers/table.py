@@ -10,8 +10,9 @@ from typing import Any
 from kit.peers.peer import Peer
 from kit.processes import Cost
 
-HEAD = ["", "version", "copies", "store MB/s", "fetch MB/s", "CPU s/GiB store · fetch", "4 KiB files/s put · get",
-        "encrypted", "verified", "synced", "deduplicated", ""]
+HEAD = ["", "version", "copies", "store MB/s", "with `sync`", "fetch MB/s", "CPU s/GiB store · fetch",
+        "4 KiB files/s put · get", "encrypted", "verified", "synced", "deduplicated", ""]
+OF_BYTES = ("store", "synced_store", "fetch")
 
 
 @dataclass
@@ -30,12 +31,12 @@ class Result:
             self.costs.setdefault(job, []).append(cost)
 
     def _rates(self, job: str) -> list[float]:
-        amount = self.size / 1e6 if job in ("store", "fetch") else self.files
+        amount = self.size / 1e6 if job in OF_BYTES else self.files
         return [amount / cost.seconds for cost in self.costs.get(job, [])]
 
     def _cpu_s(self, job: str) -> list[float]:
         """For a GiB, or 1000 files."""
-        amount = self.size / 2**30 if job in ("store", "fetch") else self.files / 1000
+        amount = self.size / 2**30 if job in OF_BYTES else self.files / 1000
         return [cost.cpu_s / amount for cost in self.costs.get(job, [])]
 
     def as_json(self) -> dict[str, Any]:
@@ -52,7 +53,7 @@ class Result:
 
         return [
             self.peer.name, self.version, self.peer.does.copies,
-            _spread(self._rates("store")), _spread(self._rates("fetch")),
+            *(_spread(self._rates(job)) for job in OF_BYTES),
             both(_middle(self._cpu_s("store")), _middle(self._cpu_s("fetch"))),
             both(_middle(self._rates("put")), _middle(self._rates("get"))),
             *self.peer.does[1:], self.peer.note,
