@@ -72,10 +72,11 @@ class BlockStore(Protocol):
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """As `read`, for who hashes what he gets, and doubts it then by `read`: these may be other bytes."""
 
-    def lend(self, block: Multihash, fd: int, offset: int) -> bool:
+    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """Have the block at that place of an open file, where both can share it; false: write it there.
 
-        For who has just read it: its bytes are not looked at.
+        With a `scratch` of the block's length it is verified first, and whatever is wrong gives false. Without one it
+        is for who has just read it.
         """
 
     def part_of(self, fd: int, offset: int, size: int) -> Clone | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import fcntl
 import os
 import resource
 import time
@@ -59,6 +60,24 @@ def read(fd: int, into: memoryview) -> int | None:
         if length > len(into):
             return None
     return length
+
+
+def read_in_passing(fd: int, into: memoryview) -> bool:
+    """Fill a view that begins at a page. False: read it the usual way.
+
+    A file that is not in the page cache stays out of it: to put it there takes longer than to hash it.
+    """
+    try:
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)  # or the question for one byte would fetch many
+        with contextlib.suppress(BlockingIOError):
+            os.preadv(fd, [into[:1]], 0, os.RWF_NOWAIT)
+            return os.preadv(fd, [into], 0) == len(into)
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+        count = os.preadv(fd, [into], 0)
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # the page of that byte
+    except OSError:
+        return False
+    return count == len(into)
 
 
 class NewFile:

@@ -182,7 +182,7 @@ class DiskStore:
         except OSError as error:
             raise disk_error(f"cannot list {path}", error) from error
 
-    def lend(self, block: Multihash, fd: int, offset: int) -> bool:
+    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.lend`."""
         try:
             source = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
@@ -190,7 +190,10 @@ class DiskStore:
             return False
         try:
             size = os.fstat(source).st_size
-            return may_share(offset, size) and share(source, 0, size, fd, offset)
+            is_right = scratch is None or (
+                size == len(scratch) and blockfile.read_in_passing(source, scratch) and matches(block, scratch)
+            )
+            return is_right and may_share(offset, size) and share(source, 0, size, fd, offset)
         finally:
             os.close(source)
 

@@ -79,10 +79,12 @@ def write_range(fd: int, offset: int, view: memoryview) -> None:
         raise errors.NoSpace(f"cannot write the output file: {error.strerror}") from error
 
 
-def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> None:
-    """Have a whole block that was just verified in a file: shared with ours, or else written. Raises NoSpace."""
-    if not store.lend(block, fd, offset):
+def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> bool:
+    """Have a whole block that was just verified in a file; True: shared with ours, not written. Raises NoSpace."""
+    is_shared = store.lend(block, fd, offset)
+    if not is_shared:
         write_range(fd, offset, data)
+    return is_shared
 
 
 def take_leaf(store: Keeper, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]) -> Taken:

@@ -75,7 +75,7 @@ class MemoryStore:
         """See `BlockStore.read_unchecked`."""
         return self.read(block, into)
 
-    def lend(self, block: Multihash, fd: int, offset: int) -> bool:
+    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
         """See `BlockStore.lend`."""
         return False
 

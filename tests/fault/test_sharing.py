@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import mmap
 import os
 import random
 from collections.abc import Iterator
@@ -10,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from kit import disk as kit_disk
+from kit.cluster import Cluster
 from kit.disk import used
 from p2pfs.core.multihash import SHA2_256, multihash
 from p2pfs.core.wire import MAX_BLOCK
@@ -92,3 +94,30 @@ def test_a_file_on_another_disk_is_copied(disk: Path, tmp_path: Path) -> None:
     with open(tmp_path / "file", "rb") as file:
         for _ in range(2):
             assert take_leaf_from(file.fileno(), 0, store, buffer, SHA2_256, lambda block: True).is_local
+
+
+@pytest.mark.parametrize("is_cached", [True, False])
+def test_a_block_that_nobody_has_read_is_shared_only_if_it_is_right(disk: Path, is_cached: bool) -> None:
+    store, scratch, data = opened(disk), memoryview(mmap.mmap(-1, MIB)), random.Random(5 + is_cached).randbytes(MIB)
+    store.put(block := multihash(SHA2_256, data), memoryview(data))
+    (path,) = (disk / "data").glob(f"blocks/*/{block[2:].hex()}")
+    for content in (data[:-1] + bytes([data[-1] ^ 1]), data + bytes(4096), data[:-4096], data):
+        with open(path, "wb", buffering=0) as file, open(disk / "target", "wb") as target:
+            file.write(content)
+            os.fsync(file.fileno())
+            if not is_cached:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+            assert store.lend(block, target.fileno(), 0, scratch) == (content == data)
+        assert (disk / "target").read_bytes() == (data if content == data else b"")
+
+
+def test_a_get_that_shares_gives_the_file_or_tells_of_damage(disk: Path) -> None:
+    (disk / "long").write_bytes(data := random.Random(7).randbytes(30 * MIB + 70_001))
+    with Cluster(disk / "nodes", 1, storage__reserve_free="0") as (node,):
+        node.cli("store", str(disk / "long"))
+        node.cli("get", "long", str(disk / "whole"))
+        assert (disk / "whole").read_bytes() == data
+        (late,) = node.data_dir.glob(f"blocks/*/{multihash(SHA2_256, data[28 * MIB : 29 * MIB])[2:].hex()}")
+        late.write_bytes(bytes(MIB))
+        assert "damaged" in node.cli("get", "long", str(disk / "hurt"), check=False).stderr
+        assert not (disk / "hurt").exists()

@@ -23,6 +23,7 @@ from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.store.jobs import deliver, is_there, write_range
+from p2pfs.store.sharing import may_share
 
 AHEAD = 8
 """Blocks fetched ahead by one reader that delivers in order."""
@@ -45,6 +46,8 @@ class Transfer(Work):
         self.bytes = 0
         self.kept_bytes = 0
         """Bytes that were there already, and right."""
+        self.can_share = False
+        """A block was shared with the file: both are on one file system that can."""
 
 
 class Reader:
@@ -63,8 +66,7 @@ class Reader:
         """As the fetcher's, and counted as something that a client reads."""
         begin = time.monotonic()
         length = self._fetcher.block(cid, view)
-        metrics.READ_SECONDS.inc(time.monotonic() - begin)
-        metrics.BLOCKS_READ.inc()
+        _count_read(begin)
         return length
 
     # --- in order ------------------------------------------------------------------------------------
@@ -223,14 +225,28 @@ class Reader:
                     transfer.kept_bytes += span.length
                     transfer.bytes += span.length
                     return
-        length = self.block(span.cid, view)
-        with view[:length] as block, dag.span_payload(span, block) as data:
-            if len(data) == length and not span.cid.is_identity:
-                self._local.run(deliver, self._local.store, span.cid.multihash, data, fd, span.offset)
-            else:
-                self._local.run(write_range, fd, span.offset, data)
+        if not (transfer.can_share and self._share(span, fd, view)):
+            length = self.block(span.cid, view)
+            with view[:length] as block, dag.span_payload(span, block) as data:
+                if len(data) != length or span.cid.is_identity:
+                    self._local.run(write_range, fd, span.offset, data)
+                elif self._local.run(deliver, self._local.store, span.cid.multihash, data, fd, span.offset):
+                    transfer.can_share = True
         transfer.bytes += span.length
         metrics.traffic("local", "FETCH").sent_bytes += span.length
+
+    def _share(self, span: dag.Span, fd: int, view: memoryview) -> bool:
+        """Verify a leaf of this disk and share it with the file, by one job. False: it takes the usual way."""
+        if span.cid.codec != RAW or span.cid.is_identity or not may_share(span.offset, span.length):
+            return False
+        begin = time.monotonic()
+        with view[: span.length] as scratch:
+            is_shared = len(scratch) == span.length and self._local.run(
+                self._local.store.lend, span.cid.multihash, fd, span.offset, scratch
+            )
+        if is_shared:
+            _count_read(begin)
+        return is_shared
 
     def _fetch_leaf_into(self, cid: CID, fd: int, transfer: Transfer) -> None:
         with self._buffers.buffer() as view:
@@ -289,6 +305,11 @@ class Reader:
     def close(self) -> None:
         """End what is still running."""
         self._group.close()
+
+
+def _count_read(begin: float) -> None:
+    metrics.READ_SECONDS.inc(time.monotonic() - begin)
+    metrics.BLOCKS_READ.inc()
 
 
 def _is_zero_leaf(span: dag.Span) -> bool:
