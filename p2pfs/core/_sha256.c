@@ -2,7 +2,8 @@
 
    Each step of a SHA-256 waits for the one before it, so that a single hash leaves half of a core idle. Whoever begins
    while another thread hashes alone therefore hands its work over, and sleeps: that thread does both, step by step. When
-   its own is done, it hands back what is left.
+   its own is done, it hands back what is left. A hash that goes on, as that of a whole file does, never hands over: its
+   next bytes wait for it.
 
    For processors of the x86 family with instructions for SHA; elsewhere the import fails, and `sha256.py` has hashlib's.
    One object is for one thread at a time.
@@ -46,6 +47,7 @@ typedef struct Work {
     struct Work *next;
     pthread_cond_t back;
     int is_back;
+    int goes_on; /* with a hash that has had bytes before */
 } Work;
 
 /* The state as the instructions want it: words A, B, E, F and C, D, G, H. */
@@ -150,7 +152,7 @@ static void hash_here(Work *mine)
 {
     Work *other = NULL;
     alone++;
-    while (mine->blocks && (other || alone == 1)) {
+    while (mine->blocks && (other || alone == 1 || mine->goes_on)) {
         size_t blocks = mine->blocks < SLICE ? mine->blocks : SLICE;
         pthread_mutex_unlock(&lock);
         if (other)
@@ -177,13 +179,15 @@ static void hash_here(Work *mine)
 static void hash(Work *mine)
 {
     pthread_mutex_lock(&lock);
-    if (!alone) { /* On a busy machine another thread that wants to hash may only lack a core: let it come. */
+    /* On a busy machine another thread that wants to hash may only lack a core: let it come. To sleep until one comes
+       saves more CPU time, and a store takes longer. */
+    if (!alone && !mine->goes_on) {
         pthread_mutex_unlock(&lock);
         sched_yield();
         pthread_mutex_lock(&lock);
     }
     while (mine->blocks) {
-        if (alone)
+        if (alone && !mine->goes_on)
             hand_over(mine);
         else
             hash_here(mine);
@@ -200,9 +204,9 @@ typedef struct {
     uint8_t rest[BLOCK]; /* the last length % BLOCK bytes */
 } Sha256;
 
-static void add_blocks(uint32_t *state, const uint8_t *data, size_t blocks)
+static void add_blocks(uint32_t *state, const uint8_t *data, size_t blocks, int goes_on)
 {
-    Work work = {.state = state, .data = data, .blocks = blocks, .back = PTHREAD_COND_INITIALIZER};
+    Work work = {.state = state, .data = data, .blocks = blocks, .back = PTHREAD_COND_INITIALIZER, .goes_on = goes_on};
     if (blocks >= SLICE)
         hash(&work);
     else if (blocks)
@@ -220,9 +224,9 @@ static void add(Sha256 *self, const uint8_t *data, size_t length)
         length -= count;
         if (used + count < BLOCK)
             return;
-        add_blocks(self->state, self->rest, 1);
+        add_blocks(self->state, self->rest, 1, 1);
     }
-    add_blocks(self->state, data, length / BLOCK);
+    add_blocks(self->state, data, length / BLOCK, self->length > length);
     memcpy(self->rest, data + length / BLOCK * BLOCK, length % BLOCK);
 }
 
@@ -252,7 +256,7 @@ static void finish(const Sha256 *self, uint8_t *digest)
     end[used] = 0x80;
     for (int i = 0; i < 8; i++)
         end[BLOCK * blocks - 1 - i] = self->length * 8 >> 8 * i;
-    add_blocks(state, end, blocks);
+    add_blocks(state, end, blocks, 1);
     for (int i = 0; i < 32; i++)
         digest[i] = state[i / 4] >> 8 * (3 - i % 4);
 }

@@ -6,6 +6,7 @@ many connections as fill a gigabit at that pace are wanted, and a few where the 
 
 A way may be long and narrow. Blocks would then only wait for each other on it, and whoever waits for an answer would
 lose patience: the window opens by one with each block that was quick, and closes with one that was not.
+Eight connections on a short way store no faster than four.
 
 `SO_SNDBUF` would not help: it stops the kernel from following the delay by itself. Several requests on one connection
 would fill the pauses, but a request that is cut off would take the next ones with it. That is the way to go for 10

@@ -7,6 +7,8 @@ the file's plain SHA-256 from one buffer. That last hash goes in order, so leave
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from p2pfs import errors, green, metrics
 from p2pfs.core.cid import CID, RAW
 from p2pfs.core.layout import INLINE_BYTES, BalancedLayout, Block, Link, small_file
@@ -18,6 +20,30 @@ from p2pfs.tree import Unread
 
 ZEROS_AT_ONCE = 256
 """So many leaves of a hole are named before others have their turn."""
+HASHED_AT_ONCE = 6
+"""So many leaves that wait for their turn go into the file's SHA-256 by one job: between two jobs it stands still."""
+
+
+class _Turn:
+    """A link of the chain."""
+
+    def __init__(self) -> None:
+        self.over = green.Event()
+        self.next: _Turn | None = None
+        self.unhashed: memoryview | None = None
+        """The bytes of a leaf that is placed, until somebody hashes them."""
+
+    def take_unhashed(self) -> list[memoryview]:
+        """Those of this one, and of those right behind it.
+
+        A leaf that gives its buffer back before they are hashed has failed, and the file with it.
+        """
+        found: list[memoryview] = []
+        turn: _Turn | None = self
+        while turn is not None and turn.unhashed is not None and len(found) < HASHED_AT_ONCE:
+            found.append(turn.unhashed)
+            turn.unhashed, turn = None, turn.next
+        return found
 
 
 class FileIngest:
@@ -40,8 +66,8 @@ class FileIngest:
         self._blocks = 0
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
-        self._previous = green.Event()
-        self._previous.set()
+        self._last = _Turn()
+        self._last.over.set()
         self.size = 0
         self.read_here: metrics.Traffic | None = None
         """Where it is counted when the node reads the file itself: nobody else sees these bytes come."""
@@ -54,10 +80,14 @@ class FileIngest:
         if self._attributes and not self.size and length <= INLINE_BYTES:  # only a whole file has so short a first leaf
             self._keep_inline(view, length, source)
             return
-        turn, mine = self._previous, green.Event()
-        self._previous = mine
         self.size += length
-        self.ingest.spawn("leaf", self._leaf, view, length, source, turn, mine)
+        self.ingest.spawn("leaf", self._leaf, view, length, source, *self._line_up())
+
+    def _line_up(self) -> tuple[green.Event, _Turn]:
+        """What the next link waits for, and that link."""
+        before = self._last
+        self._last = before.next = _Turn()
+        return before.over, self._last
 
     def _keep_inline(self, view: memoryview, length: int, source: tuple[int, int] | None) -> None:
         with view[:length] as data:
@@ -72,7 +102,7 @@ class FileIngest:
                 self._sha256.update(self._inline)
 
     def _leaf(
-        self, view: memoryview, length: int, source: tuple[int, int] | None, turn: green.Event, mine: green.Event
+        self, view: memoryview, length: int, source: tuple[int, int] | None, turn: green.Event, mine: _Turn
     ) -> None:
         ingest = self.ingest
         try:
@@ -82,24 +112,23 @@ class FileIngest:
                 if taken is not None:
                     cid = ingest.place_leaf(data, taken)
                     self._blocks += 1
+                    mine.unhashed = data[:]
                 ingest.await_turn(turn)
                 if self._unread is not None:
                     return
-                if self._sha256 is not None:
-                    ingest.local.run(self._sha256.update, data)
+                if self._sha256 is not None and (leaves := mine.take_unhashed()):
+                    ingest.local.run(_hash_all, self._sha256.update, leaves)
             self._add(Link(cid, length, length))
         finally:
-            mine.set()
+            mine.over.set()
             ingest.buffers.give(view)
 
     def repeat_zeros(self, count: int) -> None:
         """After a leaf that is all hole: as many more of it. Where it is need not be asked again."""
-        turn, mine = self._previous, green.Event()
-        self._previous = mine
         self.size += count * self.ingest.profile.chunk_bytes
-        self.ingest.spawn("zeros", self._zeros, count, turn, mine)
+        self.ingest.spawn("zeros", self._zeros, count, *self._line_up())
 
-    def _zeros(self, count: int, turn: green.Event, mine: green.Event) -> None:
+    def _zeros(self, count: int, turn: green.Event, mine: _Turn) -> None:
         ingest, length = self.ingest, self.ingest.profile.chunk_bytes
         cid = CID(RAW, of_zeros(ingest.profile.hash_code, length))
         try:
@@ -114,7 +143,7 @@ class FileIngest:
                 self._blocks += 1
                 self._add(Link(cid, length, length))
         finally:
-            mine.set()
+            mine.over.set()
 
     def _take(self, data: memoryview, source: tuple[int, int] | None) -> Taken | None:
         """None when the source cannot be read, if that may be. Placing comes after: its failures are not the file's."""
@@ -149,7 +178,7 @@ class FileIngest:
 
     def wait(self) -> None:
         """Wait until every leaf so far is placed. Raises the first error; Unread where only this file failed."""
-        self.ingest.await_turn(self._previous)
+        self.ingest.await_turn(self._last.over)
         if self._unread is not None:
             raise Unread(str(self._unread)) from self._unread
 
@@ -168,3 +197,8 @@ class FileIngest:
         """It is no part of what is stored; nothing of it may be in work any more."""
         self.ingest.bytes -= self._bytes
         self.ingest.blocks -= self._blocks
+
+
+def _hash_all(update: Callable[[memoryview], None], leaves: list[memoryview]) -> None:
+    for leaf in leaves:
+        update(leaf)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import random
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from hypothesis import given
@@ -21,7 +22,7 @@ def test_parts_of_any_length(parts):
         assert running.digest() == hashlib.sha256(b"".join(parts[: number + 1])).digest()
 
 
-@pytest.mark.parametrize("length", [0, 1, 55, 56, 63, 64, 65, 119, 120, 2047, 2048, 65_535, 65_536, 300_001])
+@pytest.mark.parametrize("length", [0, 1, 55, 56, 63, 64, 65, 119, 120, 16_383, 16_384, 65_535, 65_536, 300_001])
 def test_lengths_about_every_limit(length):
     data = random.Random(length).randbytes(length)
     assert sha256(data).digest() == sha256(memoryview(data)).digest() == hashlib.sha256(data).digest()
@@ -51,3 +52,17 @@ def test_threads_that_meet():
     for thread in threads:
         thread.join(60)
     assert found == [wanted * 4] * 8
+
+
+def test_hashes_that_go_on_meet_others_and_each_other():
+    block = random.Random(8).randbytes(300_001)
+
+    def work(times: int) -> bytes:
+        running = sha256()
+        for _ in range(times):
+            running.update(block)
+        return running.digest()
+
+    counts = [20, 1, 1, 1, 7, 1, 1, 1] * 10
+    with ThreadPoolExecutor(6) as threads:
+        assert list(threads.map(work, counts)) == [hashlib.sha256(block * times).digest() for times in counts]
