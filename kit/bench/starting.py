@@ -18,7 +18,7 @@ def ready(bench: Bench) -> None:
             node = Cluster(place, 1)[0].start()
             node.stop()
             values.append(1000 * node.ready_s)
-    bench.add(Row("start of a node to READY", "ms", values, Wanted("<", 600)))
+    bench.add(Row("start of a node to READY", "ms", values, Wanted("<", 400)))
 
 
 def overhead(bench: Bench) -> None:

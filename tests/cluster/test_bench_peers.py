@@ -43,4 +43,4 @@ def test_a_system_without_a_job_has_an_empty_place() -> None:
 @pytest.mark.parametrize("kind", PEERS.values(), ids=PEERS)
 def test_a_competitor_says_what_it_does_not_do(kind: type[peers.Peer]) -> None:
     assert all(kind.does)
-    assert kind.name == "p2pfs" or bool(kind.pypi) != bool(kind.debian)
+    assert kind.name == "p2pfs" or sum(map(bool, (kind.pypi, kind.conda, kind.debian))) == 1
