@@ -74,8 +74,8 @@ class Expiring:
         before_ms = self._now_ms() - (0 if days is None else days * DAY_MS)
         if days is None and not 0 < rule.get("expire_at", 0) <= before_ms:
             return 0
-        for row in self._rows(OBJECT, bucket.place.key):
-            if row.place.key.startswith(rule["prefix"]) and value_of(row)["at"] < before_ms:
+        for row in self._below(OBJECT, bucket.place.key, rule["prefix"]):
+            if value_of(row)["at"] < before_ms:
                 older = functools.partial(self._rows, VERSION, bucket.place.key, row.place.key)
                 changed = removed(bucket, row.place.key, row, older, self._now_ms())
                 self._desk.change(Change(tuple(changed), ((row.place, row.seq), (bucket.place, bucket.seq))))
@@ -107,7 +107,7 @@ class Expiring:
     def _versions(self, bucket: Row, rule: dict[str, Any]) -> Iterator[tuple[Row | None, Iterator[Row]]]:
         """Of each key that a rule is for: its newest, if it is there, and the older ones and marks, newest first."""
         name = bucket.place.key
-        found = (row for row in self._rows(VERSION, name) if row.place.key.startswith(rule["prefix"]))
+        found = self._below(VERSION, name, rule["prefix"])
         for key, older in itertools.groupby(found, lambda row: row.place.key):
             yield self._keeping.read(lambda it, key=key: it.row(Place(OBJECT, name, key))), older  # type: ignore[misc]
 
@@ -137,7 +137,14 @@ class Expiring:
 
     def _rows(self, kind: str, bucket: str, key: str = "") -> Iterator[Row]:
         """Those of one key, or of all."""
-        place, end = Place(kind, bucket, key, -(2**63)), f"{key}\0" if key else None
+        return self._between(kind, bucket, key, f"{key}\0" if key else None)
+
+    def _below(self, kind: str, bucket: str, prefix: str) -> Iterator[Row]:
+        """Those whose keys begin so: a rule for `tmp/` does not read the millions beside them."""
+        return itertools.takewhile(lambda row: row.place.key.startswith(prefix), self._between(kind, bucket, prefix))
+
+    def _between(self, kind: str, bucket: str, first: str, end: str | None = None) -> Iterator[Row]:
+        place = Place(kind, bucket, first, -(2**63))
         while page := self._keeping.read(lambda it, place=place: it.after(place, PAGE, end)):  # type: ignore[misc]
             yield from page
             place = page[-1].place

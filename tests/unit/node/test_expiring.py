@@ -133,3 +133,14 @@ def test_uploads_that_nobody_ends_go_with_their_parts(site: Site) -> None:
     site.expiring.expire()
     assert site.left("upload") == ["c", "tmp/b"], "the bucket's rule, or else a week"
     assert site.left("part") == [f"{number:014x}" for number in (2, 3, 9)]
+
+
+def test_a_rule_reads_only_what_it_is_for(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pfs.node.names.expiring.PAGE", 1)
+    site.put("bucket", "b", 99, lifecycle=[RULE])
+    for key in ("a", "tmp/", "tmp/old", "u", "v"):
+        site.put("object", key, 31)
+    pages: list[list[Row]] = []
+    monkeypatch.setattr(site, "read", lambda query: pages.append(query(site.ledger)) or pages[-1])
+    assert site.expiring.expire() == 2
+    assert [row.place.key for page in pages for row in page if row.place.kind == "object"] == ["tmp/", "tmp/old", "u"]
