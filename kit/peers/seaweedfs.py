@@ -70,7 +70,7 @@ class SeaweedFS(Peer):
 
 
 def _port() -> int:
-    """A port whose gRPC port, 10000 above, exists."""
-    while (port := free_port()) > 55535:
+    """A port whose gRPC port, 10000 above, is none that Linux gives to outgoing connections."""
+    while (port := free_port()) + 10_000 >= 32_768:
         pass
     return port
