@@ -37,7 +37,8 @@ class Batcher(Generic[Q, A]):
         """`answer` gets a batch and gives as many answers, or raises a P2pfsError for all of them.
 
         A batch weighs at most `most` (a single heavier question goes alone); `at_once` of them are on their way, and
-        so many questions have to wait that it is `worth` to send another one beside those.
+        so many questions have to wait that it is `worth` to send another one beside those. With a `worth` over 1, who
+        asks may call `answer` himself: it needs a deadline of its own, and a batch fails when he is ended.
         """
         self._group = group
         self._name = name

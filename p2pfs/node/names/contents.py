@@ -83,11 +83,11 @@ class Contents:
 
     @property
     def whole_up_to(self) -> int:
-        """What is `written` up to this change can only become less, while `era` stays the same."""
+        """What is `written` up to this change can only become less, while `basis` stays the same."""
         return self._keeping.whole_up_to
 
     @property
-    def era(self) -> object:
+    def basis(self) -> object:
         """Another one when the same changes may want something else."""
         return self._keeping.beginnings, self._replicas()
 

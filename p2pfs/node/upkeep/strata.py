@@ -37,14 +37,14 @@ class Strata:
         self._local = local
         self._contents = contents
         self._inventory = inventory
-        self._era = contents.era
+        self._basis = contents.basis
         self._whole_up_to = contents.whole_up_to
         self._known: list[Stratum] = []
 
     def walk(self, last: Strata | None, marking: Marking, count: Callable[[int], None]) -> None:
         """Enter all that rows want. The inventory of the `last` walk is still open; `count` hears of each few pins."""
         after = 0
-        if last is not None and last._era == self._era:
+        if last is not None and last._basis == self._basis:
             for stratum in last._known:
                 if (copied := self._copy(stratum, last._inventory)) is not None:
                     self._read(after, stratum.after, marking, count)
