@@ -28,8 +28,8 @@ HUNT_S = 10.0
 """What is not found so soon is left out: who asked waits for an answer, and reads the rest one by one."""
 HUNTS = 8
 """Blocks hunted at once for one reader."""
-MESSAGE_BLOCKS = 32
-"""To ask one more member takes as much work as so many blocks more from one that is asked anyway."""
+FEW = 32
+"""So few blocks cost less than one more message does: as few owners as possible are asked. More are spread."""
 
 Found = dict[CID, bytes]
 
@@ -77,9 +77,9 @@ class SmallReader:
     def _ask_owners(self, cids: list[CID], found: Found) -> None:
         questions: dict[Peer, list[CID]] = collections.defaultdict(list)
 
-        def cost(peer: Peer) -> float:
+        def cost(peer: Peer) -> tuple[bool, float]:
             asked = len(questions[peer])
-            return peer.cost * (1 + asked if asked else MESSAGE_BLOCKS)
+            return len(cids) <= FEW and not asked, peer.cost * (1 + asked)
 
         for cid in cids:
             owners = self._cluster.owner_peers(cid.shard, self._copies())

@@ -45,6 +45,14 @@ def spread(world: World, wanted: dict[CID, bytes]) -> None:
                 world.peers[id].blocks[cid.multihash] = data
 
 
+def owned_by(world: World, owners: set[str], count: int) -> dict[CID, bytes]:
+    wanted: dict[CID, bytes] = {}
+    while len(wanted) < count:
+        wanted |= {cid: data for cid, data in files(1).items() if set(world.owners(cid)) == owners}
+    spread(world, wanted)
+    return wanted
+
+
 def read(world: World, reader: SmallReader, cids: list[CID]) -> dict[CID, bytes]:
     with world.paced.buffer() as scratch:
         return dict(reader.read(cids, scratch))
@@ -57,13 +65,21 @@ def test_many_files_take_a_message_to_an_owner(world: World, reader: SmallReader
     assert 1 <= sum(peer.messages for peer in world.peers.values()) <= len(world.peers)
 
 
+@pytest.mark.parametrize(("count", "messages"), [(small.FEW, 1), (small.FEW + 1, 2)])
+def test_few_files_come_from_one_owner_and_more_from_both(
+    world: World, reader: SmallReader, count: int, messages: int
+) -> None:
+    wanted = owned_by(world, {"n0", "n1"}, count)
+    assert read(world, reader, list(wanted)) == wanted
+    assert sum(peer.messages for peer in world.peers.values()) == messages
+
+
 @pytest.mark.parametrize("trouble", ["lies", "refuses", "empty", "hangs"])
 def test_what_a_bad_owner_does_not_send_is_hunted(
     world: World, reader: SmallReader, trouble: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(small, "LATE_S", 0.05)
-    wanted = files(40)
-    spread(world, wanted)
+    wanted = owned_by(world, {"n0", "n1"}, 2 * small.FEW)
     bad = world.peers["n0"]
     bad.lies, bad.hangs = trouble == "lies", trouble == "hangs"
     bad.refuses = errors.Busy("no") if trouble == "refuses" else None
