@@ -79,6 +79,16 @@ def write_range(fd: int, offset: int, view: memoryview) -> None:
         raise errors.NoSpace(f"cannot write the output file: {error.strerror}") from error
 
 
+def flush(fd: int, stays_cached: bool) -> None:
+    """Have what was written to a file on the disk. Raises NoSpace: the kernel tells of a failed write only once."""
+    try:
+        os.fdatasync(fd)
+        if not stays_cached:
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    except OSError as error:
+        raise errors.NoSpace(f"cannot write the output file: {error.strerror}") from error
+
+
 def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> bool:
     """Have a whole block that was just verified in a file; True: shared with ours, not written. Raises NoSpace."""
     is_shared = store.lend(block, fd, offset)

@@ -18,6 +18,7 @@ from p2pfs.core import car, dag
 from p2pfs.core.cid import CID, RAW
 from p2pfs.core.multihash import of_zeros
 from p2pfs.node.transfer.ahead import Ahead, Fetched
+from p2pfs.node.transfer.behind import Behind
 from p2pfs.node.transfer.buffers import BufferPool, Buffers
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local import LocalStore
@@ -29,8 +30,6 @@ AHEAD = 8
 """Blocks fetched ahead by one reader that delivers in order."""
 TOGETHER = 2
 """So many of them are begun at once: two threads hash in the time of one."""
-FLUSH_BYTES = 64 * 1024 * 1024
-"""A file that is fetched is written to disk as it grows: the client syncs it at the end and need not wait for all."""
 AT_ONCE = 12
 """Blocks fetched at once into a file."""
 HOLES_AT_ONCE = 1024
@@ -180,11 +179,12 @@ class Reader:
         self._local.run(os.ftruncate, fd, transfer.size)
         slots = green.Semaphore(AT_ONCE)
         group = green.Group("fetch-into", transfer.fail)
-        flushed = holes = 0
+        behind = Behind(self._local, fd, transfer.size)
+        holes = 0
 
         def leaf(span: dag.Span, view: memoryview) -> None:
             try:
-                self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer)
+                behind.wrote(self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer))
             except errors.P2pfsError as error:
                 transfer.fail("leaf", error)
             finally:
@@ -203,9 +203,6 @@ class Reader:
                 while not slots.acquire(timeout=1.0):
                     transfer.check()
                 transfer.check()
-                if transfer.bytes - flushed >= FLUSH_BYTES:
-                    flushed = transfer.bytes
-                    group.spawn("flush", self._local.run, os.fdatasync, fd)
                 group.spawn("leaf", leaf, span, self._buffers.take(check=transfer.check))
             while len(group):
                 group.join(1.0)
@@ -216,7 +213,8 @@ class Reader:
 
     def _fetch_span_into(
         self, span: dag.Span, fd: int, may_be_there: bool, view: memoryview, transfer: Transfer
-    ) -> None:
+    ) -> int:
+        """Returns the bytes that it wrote: none of what was there, or is shared."""
         # The kernel lets one writer at a time into a file; to take turns here saves little, and the get takes longer.
         # Only whole raw leaves can be compared where they lie; anything else is fetched again.
         if may_be_there and span.cid.codec == RAW and not span.cid.is_identity:
@@ -224,16 +222,18 @@ class Reader:
                 if self._local.run(is_there, fd, span.offset, scratch, span.cid.multihash):
                     transfer.kept_bytes += span.length
                     transfer.bytes += span.length
-                    return
-        if not (transfer.can_share and self._share(span, fd, view)):
+                    return 0
+        is_shared = transfer.can_share and self._share(span, fd, view)
+        if not is_shared:
             length = self.block(span.cid, view)
             with view[:length] as block, dag.span_payload(span, block) as data:
                 if len(data) != length or span.cid.is_identity:
                     self._local.run(write_range, fd, span.offset, data)
                 elif self._local.run(deliver, self._local.store, span.cid.multihash, data, fd, span.offset):
-                    transfer.can_share = True
+                    is_shared = transfer.can_share = True
         transfer.bytes += span.length
         metrics.traffic("local", "FETCH").sent_bytes += span.length
+        return 0 if is_shared else span.length
 
     def _share(self, span: dag.Span, fd: int, view: memoryview) -> bool:
         """Verify a leaf of this disk and share it with the file, by one job. False: it takes the usual way."""

@@ -10,6 +10,7 @@ import os
 import random
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -19,7 +20,7 @@ from p2pfs import errors, green
 from p2pfs.core.cid import CID, RAW
 from p2pfs.core.multihash import SHA2_256, multihash
 from p2pfs.core.profile import Profile
-from p2pfs.node.transfer import ahead
+from p2pfs.node.transfer import ahead, behind
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.cutting import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
@@ -204,6 +205,44 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
         reader.fetch_into(link.cid, opened.fileno(), Transfer())
     assert back.read_bytes() == sparse.read_bytes()
     reader.close()
+
+
+def fetched(world: World, data: bytes, path: Path) -> bytes:
+    work = ingest(world, Profile())
+    file = FileIngest(work, wants_sha256=False)
+    (source := path.with_suffix(".source")).write_bytes(data)
+    with source.open("rb") as opened:
+        add_descriptor(file, opened.fileno(), b"source")
+    link, _ = file.finish()
+    work.join()
+    work.close()
+    with closing(Reader(world.local, world.fetcher, world.buffers, world.paced)) as reader, path.open("w+b") as opened:
+        reader.fetch_into(link.cid, opened.fileno(), Transfer())
+    return path.read_bytes()
+
+
+@pytest.mark.parametrize(("mib", "steps"), [(3, []), (4, ["sync"]), (5, ["sync", os.POSIX_FADV_DONTNEED])])
+def test_a_file_is_flushed_as_it_comes_and_only_a_large_one_leaves_the_cache(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mib: int, steps: list[object]
+) -> None:
+    monkeypatch.setattr(behind, "FLUSH_BYTES", 4 * MIB)
+    monkeypatch.setattr(behind, "CACHED_BYTES", 4 * MIB)
+    taken: list[object] = []
+    monkeypatch.setattr(os, "fdatasync", lambda fd: taken.append("sync"))
+    monkeypatch.setattr(os, "posix_fadvise", lambda fd, start, length, advice: taken.append(advice))
+    data = random.randbytes(mib * MIB)
+    assert fetched(world, data, tmp_path / "back") == data
+    assert taken == steps
+
+
+def test_a_flush_that_fails_ends_the_fetch(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(fd: int) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(behind, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(os, "fdatasync", fail)
+    with pytest.raises(errors.NoSpace, match="cannot write the output file: Input/output error"):
+        fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
 
 
 def test_a_file_that_became_shorter_is_refused_and_its_buffers_are_given_back(world: World, tmp_path: Path) -> None:
