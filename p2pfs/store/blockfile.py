@@ -98,7 +98,7 @@ class NewFile:
 
     def write(self) -> None:
         """Its bytes, under the temporary name."""
-        # Not by direct I/O: a store gains nothing, and a get right after it has to read the disk.
+        # Not by direct I/O: a store gains a sixth, and a get soon after it, which has to read the disk, loses more.
         if self._clone is None:
             self._fd = os.open(self._where, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
             write_all(self._fd, self._data)
@@ -126,7 +126,7 @@ class NewFile:
         """Its final name, which is not durable yet."""
         try:
             os.rename(self._where, self.path)
-        except FileNotFoundError:  # it is the first of its shard
+        except FileNotFoundError:  # somebody has removed the folder
             shards.make(self.folder)
             os.rename(self._where, self.path)
         self._where = self.path
@@ -170,6 +170,7 @@ def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool
 
 def _write_together(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool) -> None:
     _step(files, NewFile.write)
+    _step(files, lambda file: shards.expect(file.folder))
     if is_durable:
         _step(files, NewFile.finish)
         _step(files, lambda file: file.rename(shards))

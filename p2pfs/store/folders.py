@@ -40,15 +40,25 @@ class ShardFolders:
         self._blocks = blocks
         sync_folder(blocks)  # a process that was killed may have made some
         self._durable = {os.path.join(blocks, name) for name in os.listdir(blocks)}
+        self._made: set[str] = set()
+        """And not synced yet."""
+
+    def expect(self, folder: str) -> None:
+        """A block is on its way there. A folder that is made now may be synced by another thread meanwhile."""
+        if folder not in self._durable and folder not in self._made:
+            self.make(folder)
 
     def make(self, folder: str) -> None:
         """Make one that is not there: new, or removed by somebody. Raises OSError."""
         self._durable.discard(folder)
         make_folder(folder)
+        self._made.add(folder)
 
     def sync(self, folders: Iterable[str]) -> None:
         """See to it that they outlast a crash. Raises OSError."""
         new = set(folders) - self._durable
         if new:
+            new |= self._made
             sync_folder(self._blocks)
             self._durable.update(new)
+            self._made.difference_update(new)
