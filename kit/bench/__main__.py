@@ -19,6 +19,7 @@ from pathlib import Path
 
 from kit.bench.attack import attack
 from kit.bench.auditing import audit
+from kit.bench.aws import aws
 from kit.bench.bench import FULL_MIB, Bench
 from kit.bench.crowd import crowd
 from kit.bench.daily import daily
@@ -45,7 +46,7 @@ ROWS: dict[str, Callable[[Bench], None]] = {
 }
 SLOW: dict[str, Callable[[Bench], None]] = {
     row.__name__: row
-    for row in (heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, shared, daily)
+    for row in (heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, aws, shared, daily)
 }
 """Minutes for each run, or more programs to install: only when asked for."""
 

@@ -1,20 +1,17 @@
-"""Rows of the S3 door: small objects by many clients, a large one, and a listing out of many."""
+"""Rows of the S3 door: small objects by many clients, and a listing out of many."""
 
 from __future__ import annotations
 
 import json
-import os
 import statistics
 import time
 from pathlib import Path
 
 from kit.bench.bench import Bench, pids
-from kit.bench.machine import copy_s
-from kit.bench.table import Row, Series, Wanted
-from kit.bench.web import by_filer, curl, is_installed, wrk
+from kit.bench.table import Row, Wanted
+from kit.bench.web import wrk
 from kit.cluster import Cluster
-from kit.peers.seaweedfs import SeaweedFS
-from kit.processes import Cost, cpu_s, measure
+from kit.processes import cpu_s
 from kit.s3 import Door, serving
 from p2pfs.core.ledger import Change, Place
 from p2pfs.doors.node import Node
@@ -23,8 +20,6 @@ from p2pfs.doors.s3.rows import OBJECT, to_object
 CLIENTS = 32
 SMALL_BYTES = 4096
 LISTS = 30
-FILL_S = 120.0
-"""So long objects are made for the listing."""
 MOST_PUTS = 5000
 """A second: so many are signed beforehand."""
 SCRIPT = """
@@ -39,44 +34,23 @@ BODY = f'string.format("%012d", number) .. string.rep("x", {SMALL_BYTES - 12})'
 
 
 def s3(bench: Bench) -> None:
-    """Three nodes, two copies; all requests of clients go to the first, and large gets to the last."""
+    """Small objects, and a listing. Three nodes, two copies; all requests go to the first."""
     rates: dict[str, list[float]] = {"PUT": [], "GET": []}
     costs: dict[str, list[float]] = {"PUT": [], "GET": []}
     lists, there = [], 0
-    store = Series("S3: PUT by curl, durable", bench.file_work, "cp+sync")
-    get = Series("S3: GET by curl at another node", bench.file_work, "cp")
-    put_beside = Series("the PUT beside SeaweedFS's filer", bench.file_work, "SeaweedFS", Wanted("<", 1, True))
-    get_beside = Series("the GET beside it", bench.file_work, "SeaweedFS", Wanted("<=", 1.43, True))
-    has_seaweedfs = is_installed(SeaweedFS)
-    for _ in range(bench.runs):
+    for run in range(bench.runs):
         with bench.place() as place, serving(place / "nodes") as (cluster, ports):
             Door(ports)("PUT", "/bench")
             for method in rates:
                 rate, cost = small(bench, place, cluster, ports[0], method)
                 rates[method].append(rate)
                 costs[method].append(cost)
-            file = bench.file(place)
-            reference_s = copy_s(file, durable=True)
-            stored = upload(cluster, ports[0], file)
-            store.add(stored, reference_s)
-            reference_s = copy_s(file)
-            url = address(ports[-1], "GET", "/bench/big")
-            get.add(curl(url, place / "back", pids(cluster)), reference_s)
-            if has_seaweedfs:
-                put_s, get_s = by_filer(place, file, bench.warm)
-                put_beside.add(stored, put_s)
-                bench.warm()
-                get_beside.add(curl(url, place / "again", pids(cluster)), get_s)
-            there = fill(cluster, bench.scaled(1_000_000, 2000))
-            lists.append(list_ms(ports[0]))
+            if run == bench.runs - 1:  # it takes minutes
+                there = fill(cluster, bench.scaled(1_000_000, 2000))
+                lists = [list_ms(ports[0], there) for _ in range(bench.runs)]
     for method, least in (("PUT", 1000), ("GET", 2000)):
         what = f"S3: {method} of {SMALL_BYTES // 1024} KiB, {CLIENTS} clients"
         bench.add(Row(what, "a s", rates[method], Wanted(">=", least), cpu_s=costs[method], cpu_per="1000 objects"))
-    bench.add(store.row())
-    bench.add(get.row())
-    if has_seaweedfs:
-        bench.add(put_beside.row())
-        bench.add(get_beside.row())
     bench.add(Row(f"S3: list 1000 keys of {there:,}", "ms", lists, Wanted("<", 20)))
 
 
@@ -110,35 +84,23 @@ def listed(door: Door, prefix: str) -> list[str]:
     return keys[1:]
 
 
-def address(port: int, method: str, path: str) -> str:
-    """A URL that needs no key."""
-    return f"http://127.0.0.1:{port}{Door([port]).signed_url(method, path, 3600)[1]}"
-
-
-def upload(cluster: Cluster, port: int, file: Path) -> Cost:
-    """One PUT of a file, to disks that have nothing else to write."""
-    os.sync()
-    command = ["curl", "--silent", "--fail", "--upload-file", str(file), address(port, "PUT", "/bench/big")]
-    return measure(command, pids(cluster))
-
-
 def fill(cluster: Cluster, count: int) -> int:
-    """Make copies of one object, as many as there is time for; their number."""
-    end, at = time.monotonic() + FILL_S, 0
+    """Make copies of one object, by the thousand; their number."""
+    at = 0
     with Node(str(cluster[0].control)) as node:
         model = to_object(node.rows(after=Place(OBJECT, "bench", "small/"), limit=1)["rows"][0])
-        while at < count and time.monotonic() < end:
+        while at < count:
             made = [model.but(key=f"many/{number:09}") for number in range(at, at + 1000)]
             node.change(Change(tuple((it.place("bench"), it.value()) for it in made)))
             at += len(made)
     return at
 
 
-def list_ms(port: int) -> float:
-    """Median time of a page of a thousand keys, from anywhere."""
+def list_ms(port: int, count: int) -> float:
+    """Median time of a page of a thousand keys, from anywhere among so many."""
     door, times = Door([port]), []
-    for number in range(LISTS):
-        query = {"list-type": "2", "prefix": "many/", "start-after": f"many/{31 * number:09}"}
+    for number in range(0, count - 1000, count // LISTS):
+        query = {"list-type": "2", "prefix": "many/", "start-after": f"many/{number:09}"}
         begin = time.monotonic()
         answer = door("GET", "/bench", query=query)
         times.append(1000 * (time.monotonic() - begin))

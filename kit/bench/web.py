@@ -90,7 +90,7 @@ def http(bench: Bench) -> None:
                 reference_s = curl(f"{theirs}/{file.name}", place / "theirs").seconds
                 big.add(curl(f"{ours}{path}", place / "ours", pids), reference_s)
                 if has_seaweedfs:
-                    _, filer_s = by_filer(place, file, bench.warm)
+                    filer_s = by_filer(place, file, bench.warm)
                     bench.warm()
                     curl(f"{ours}{path}", Path(os.devnull))  # theirs was written just now, and is in memory
                     beside_filer.add(curl(f"{ours}{path}", place / "again", pids), filer_s)
@@ -119,16 +119,14 @@ def is_installed(peer: type[Peer]) -> bool:
     return True
 
 
-def by_filer(place: Path, file: Path, warm: Callable[[], None]) -> tuple[float, float]:
-    """Seconds of a PUT of the file to SeaweedFS's filer, and of a GET from there, each with warm memory."""
+def by_filer(place: Path, file: Path, warm: Callable[[], None]) -> float:
+    """Seconds of a GET of the file from SeaweedFS's filer, with warm memory."""
     (place / "seaweedfs").mkdir()
     with SeaweedFS(place / "seaweedfs") as filer:
+        filer.store(file)
         os.sync()
         warm()
-        store_s = filer.store(file).seconds
-        os.sync()
-        warm()
-        return store_s, filer.fetch(file, place / "from-filer").seconds
+        return filer.fetch(file, place / "from-filer").seconds
 
 
 def curl(url: str, target: Path, daemons: list[int] | None = None) -> Cost:

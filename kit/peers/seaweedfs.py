@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 from pathlib import Path
@@ -10,6 +11,7 @@ from kit.cluster import free_port
 from kit.peers import curl
 from kit.peers.peer import Does, Peer, first_line, from_conda, installed, until
 from kit.processes import Cost
+from kit.s3 import ACCESS, SECRET, Door
 
 PACKAGE = "seaweedfs"
 VOLUME_SERVERS = 3
@@ -32,7 +34,8 @@ class SeaweedFS(Peer):
     def start(self) -> None:
         """Ports of HTTP and, by its convention, 10000 above them."""
         master, filer = _port(), _port()
-        self._url = f"http://127.0.0.1:{filer}/bench"
+        self._filer = f"127.0.0.1:{filer}"
+        self._url = f"http://{self._filer}/bench"
         here = ("-ip=127.0.0.1", "-ip.bind=127.0.0.1")
         self._weed("master", "m", f"-port={master}", *here, "-mdir=m", "-defaultReplication=001",
                    "-telemetry=false")  # or it tells its makers of each cluster
@@ -44,6 +47,25 @@ class SeaweedFS(Peer):
         probe.write_bytes(b"probe")
         upload = ["curl", "--silent", "--fail", "--upload-file", str(probe), f"{self._url}/probe"]
         until(lambda: subprocess.run(upload, check=False, capture_output=True).returncode == 0, "the filer stores")
+
+    def serve_s3(self) -> int:
+        """Start its S3 gateway, with the key of `kit.s3` and a bucket `bench`; the port."""
+        port, key = _port(), {"accessKey": ACCESS, "secretKey": SECRET}
+        (self.folder / "s3.json").write_text(
+            json.dumps({"identities": [{"name": ACCESS, "credentials": [key], "actions": ["Admin"]}]})
+        )
+        self._weed("s3", "s", f"-port={port}", "-ip.bind=127.0.0.1", "-port.iceberg=0", f"-filer={self._filer}",
+                   "-config=s3.json", "-localSocket=s3.sock")
+
+        def stores() -> bool:
+            try:
+                Door([port])("PUT", "/bench")
+                return Door([port])("PUT", "/bench/probe", bytes(100_000)).status == 200  # it makes volumes first
+            except OSError:
+                return False
+
+        until(stores, "the S3 gateway stores")
+        return port
 
     def _weed(self, verb: str, home: str, *options: str) -> None:
         (self.folder / home).mkdir()

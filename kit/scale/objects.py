@@ -37,7 +37,7 @@ def bucket(folder: Path, objects: int) -> Iterator[Row]:
             cpu_s = node.cpu_s()
             wait_until(lambda: node.metric("p2pfs_audits_total"), SLOW_S, "the first audit is over")
             yield Row("objects: CPU of the first audit", objects, node.cpu_s() - cpu_s, "s")
-            yield Row("objects: a page of 1,000 keys", objects, list_ms(port), "ms")
+            yield Row("objects: a page of 1,000 keys", objects, list_ms(port, objects), "ms")
             yield Row("objects: a PUT", objects, 1000 * statistics.median(seconds_of(put) for _ in range(PUTS)), "ms")
             door("DELETE", f"/bench/many/{objects // 2:09}")
             cpu_s = node.cpu_s()
