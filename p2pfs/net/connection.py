@@ -273,6 +273,7 @@ def _connect_tcp(address: str, deadline_s: float) -> socket.socket:
 def _connect_unix(path: str, deadline_s: float) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, wire.MAX_PART)  # or both ends wake up five times a part
         sock.settimeout(deadline_s)
         sock.connect(path)
     except (BlockingIOError, TimeoutError):  # the first one comes at once, whatever the timeout (unix(7))

@@ -20,6 +20,7 @@ from p2pfs.doors.incoming import Body
 from p2pfs.doors.node import Node
 
 PIECE_BYTES = 256 * 1024
+"""So much is worth a record of its own: what comes in such pieces is given on without a copy."""
 GATHER_S = 5.0
 """What came in so long is given on."""
 STAY_S = 5.0
@@ -48,14 +49,8 @@ class Upload:
 
     def read(self, size: int) -> bytes:
         """Some bytes; none at the end. Raises Interrupted when the sender went away, Corrupt for another SHA-256."""
-        gathered = bytearray()
-        end = time.monotonic() + GATHER_S
         try:
-            while len(gathered) < size and time.monotonic() < end:
-                piece = self._content.read(min(PIECE_BYTES, size - len(gathered)))
-                if not piece:
-                    break
-                gathered += piece
+            gathered = self._gather(size)
         except (OSError, ValueError) as error:
             self._input.abandon()
             raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
@@ -63,6 +58,18 @@ class Upload:
             self._digest.update(gathered)
         if not gathered:
             self._finish()
+        return gathered
+
+    def _gather(self, size: int) -> bytes:
+        gathered = bytearray()
+        end = time.monotonic() + GATHER_S
+        while len(gathered) < min(size, PIECE_BYTES) and time.monotonic() < end:
+            piece: bytes = self._content.read(size - len(gathered))
+            if not piece:
+                break
+            if not gathered and len(piece) >= PIECE_BYTES:
+                return piece
+            gathered += piece
         return bytes(gathered)
 
     def whole(self) -> bytes:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import zlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
@@ -84,7 +83,7 @@ def _crc(name: str, crc: Crc) -> Algorithm:
 
 
 ALGORITHMS: dict[str, Algorithm] = {row.name: row for row in (
-    _crc("CRC32", Crc(4, zlib.crc32, crt.combine_crc32)),
+    _crc("CRC32", Crc(4, crt.crc32, crt.combine_crc32)),
     _crc("CRC32C", Crc(4, crt.crc32c, crt.combine_crc32c)),
     _crc("CRC64NVME", Crc(8, crt.crc64nvme, crt.combine_crc64nvme)),
     Algorithm("MD5", lambda: hashlib.md5(usedforsecurity=False)),

@@ -77,7 +77,7 @@ def keep(asked: Asked, payload: Payload, described: Object, key: CustomerKey | N
 
 def keep_plain(asked: Asked, pieces: Pieces, described: Object) -> Object:
     """The same of any content, without its checksums."""
-    stored = asked.node.keep(pieces, {"pinned": False})
+    stored = asked.node.keep(pieces, {"pinned": False, "sha256": False})
     return described.but(
         cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas, seal={}
     )

@@ -84,7 +84,7 @@ def check_key(mark: Mapping[str, Any], key: CustomerKey | None) -> None:
 def keep(node: Node, pieces: Pieces, described: Object, key: CustomerKey) -> Object:
     """Store content sealed; the same object with what is known of it then."""
     sealer = _Sealer(key.key)
-    stored = node.keep(partial(sealer.pieces, pieces), {"pinned": False, "chunker": "fixed-1MiB"})
+    stored = node.keep(partial(sealer.pieces, pieces), {"pinned": False, "sha256": False, "chunker": "fixed-1MiB"})
     return described.but(
         cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas,
         etag=sealer.md5.hexdigest(), sums={}, seal={**key.mark(), "size": sealer.length},

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import stat
 from collections.abc import Callable
@@ -137,6 +138,7 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
     """
     ingest = file.ingest
     cutter = Cutter(ingest.profile)
+    cuts = cutter.cuts if ingest.profile.is_fixed else functools.partial(ingest.local.run, cutter.cuts)
     with paced.buffer() as view:
         filled, is_end = 0, False
         while not is_end or filled:
@@ -145,7 +147,7 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
                 filled += count
                 is_end = count == 0
             done = 0
-            for length in ingest.local.run(cutter.cuts, view[:filled], is_end):
+            for length in cuts(view[:filled], is_end):
                 leaf = ingest.buffer()
                 leaf[:length] = view[done : done + length]
                 file.add(leaf, length)

@@ -36,6 +36,7 @@ class Ingest(Work):
     def __init__(
         self, local: LocalStore, placer: Placer, buffers: BufferPool, profile: Profile,
         wanted: int, quorum: Callable[[], int], is_dry: bool = False, renew_s: Callable[[], float] = lambda: MOST_S,
+        expected: Expectation | None = None,
     ) -> None:
         """`quorum`: that of a store which begins now; `renew_s`: how often what was placed is made young again."""
         super().__init__()
@@ -61,7 +62,7 @@ class Ingest(Work):
         self._sources: list[int] = []
         self.left_out: list[dict[str, str]] = []
         """What a client is told of files that are not stored as they should be: the fields of `core.choice.LeftOut`."""
-        self._expected = Expectation()
+        self._expected = expected or Expectation()
         self._renewal = placer.renewal(wanted, renew_s, self.fail)
 
     # --- its greenlets -------------------------------------------------------------------------------

@@ -202,6 +202,8 @@ class Placer:
         self._cluster = cluster
         self._group = green.Group("place")
         self._temp = temp
+        self.of_buckets = Expectation()
+        """One for all that comes for buckets: each part of an upload is a store, and too short to learn anything."""
 
     def is_mine(self, wanted: int) -> Callable[[Multihash], bool]:
         """Should this node hold a block, by its name? A plain lookup, callable from native threads."""

@@ -26,10 +26,11 @@ BEFORE_ALL = ("PART", "LIVE", "META")
 class Tree:
     """Reads the node record of a STORE: a file, a directory with all below it, or a link."""
 
-    def __init__(self, session: Session, ingest: Ingest, paced: Buffers) -> None:
+    def __init__(self, session: Session, ingest: Ingest, paced: Buffers, wants_sha256: bool) -> None:
         self._session = session
         self._ingest = ingest
         self._paced = paced
+        self._wants_sha256 = wants_sha256
         self._root: list[tuple[Link, str | None]] = []
         self._folders: list[Folder] = []
         self._names: list[bytes] = []  # of the folders, for messages
@@ -85,8 +86,11 @@ class Tree:
             return self._folders[-1].expect(name)
         return lambda link: self._root.append((link, None))
 
+    def _new_file(self, attributes: bytes, may_fail: bool = False) -> FileIngest:
+        return FileIngest(self._ingest, self._wants_sha256 and not self._folders, may_fail, attributes)
+
     def _file(self, name: bytes, attributes: bytes) -> None:
-        file = FileIngest(self._ingest, wants_sha256=not self._folders, attributes=attributes)
+        file = self._new_file(attributes)
         parts = Parts(self._session)
         add_stream(file, parts.read_into, self._paced)
         if parts.is_dropped:
@@ -100,7 +104,7 @@ class Tree:
         if self._folders:
             self._ingest.small_file(data, self._done(name), attributes)
             return
-        file = FileIngest(self._ingest, wants_sha256=True, attributes=attributes)
+        file = self._new_file(attributes)
         add_stream(file, io.BytesIO(data).readinto, self._paced)
         self._finish(name, file)
 
@@ -111,7 +115,7 @@ class Tree:
         def new_file(found: os.stat_result) -> FileIngest:
             # As it is now: what was written since the client looked has another time.
             attributes = _attributes(*attributes_of(found)) if keeps_attributes else b""
-            return FileIngest(self._ingest, not self._folders, self._is_live, attributes)
+            return self._new_file(attributes, may_fail=self._is_live)
 
         with self._ingest.source(fd):
             if self._is_live:

@@ -28,11 +28,11 @@ MAX_REPLICAS = 64
 CLOCKS_DIFFER_S = 60
 OPTIONS: dict[str, type] = {
     "name": str, "replicas": int, "chunker": str, "hash": str, "dry_run": bool, "role": str,
-    "pinned": bool,
+    "pinned": bool, "sha256": bool,
 }
 """`role`: for whom it is, where an HTTP door asks for somebody who has fewer rights than it.
 
-`pinned`: false for content that a bucket is going to keep.
+`pinned`: false for content that a bucket is going to keep. `sha256`: false where nobody needs the file's own.
 """
 
 
@@ -74,6 +74,7 @@ def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
         profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
         cluster.limited(copies), quorum, options.get("dry_run", False),
         lambda: interval_s(services.config.storage.gc_grace),
+        None if options.get("pinned", True) else services.placer.of_buckets,
     )
 
 
@@ -100,7 +101,8 @@ def store(services: Services, session: Session, line: Line) -> None:
     services.pinning.check_room()
     ingest = new_ingest(services, options)
     with running(session, ingest):
-        link, sha256 = Tree(session, ingest, services.paced_buffers.of(session.whose)).read()
+        paced = services.paced_buffers.of(session.whose)
+        link, sha256 = Tree(session, ingest, paced, options.get("sha256", True)).read()
         ingest.join()
         renew(services, ingest)
         # A directory is as big as the files in it.
