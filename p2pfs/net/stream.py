@@ -66,9 +66,17 @@ class Stream:
         """Is there anything that came and was not read, or the end?"""
         if self._buffer or (hasattr(self._sock, "pending") and self._sock.pending()):
             return True
-        poll = select.poll()
-        poll.register(self.fileno(), select.POLLIN)
-        return bool(poll.poll(0))
+        # Not by poll: that of gevent lets all other greenlets run first, while the other end waits for work.
+        seconds = self._sock.gettimeout()
+        with contextlib.suppress(OSError):  # a read will tell
+            self._sock.settimeout(0)
+            try:
+                socket.socket.recv(self._sock, 1, socket.MSG_PEEK)  # below TLS
+            except BlockingIOError:
+                return False
+            finally:
+                self._sock.settimeout(seconds)
+        return True
 
     def await_taken(self, seconds: float) -> None:
         """Wait for the first byte of an answer; after so long only for who is there: its host has what we sent.

@@ -219,3 +219,9 @@ def test_a_store_keeps_some_versions_and_none_for_longer_than_it_says(client: Cl
             keep(node, "n", **options)
     with pytest.raises(errors.Forbidden, match="removes older versions and needs the right to administer"):
         keep(node, "n", name="l", keep=1, role="store")
+
+
+def test_a_store_may_do_without_the_sha256(node: Node) -> None:
+    usual, without = (keep(node, "abc", pinned=False, **options) for options in ({}, {"sha256": False}))
+    assert usual["sha256"] == "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
+    assert (without["cid"], without["sha256"]) == (usual["cid"], None)

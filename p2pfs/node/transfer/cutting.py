@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import os
 import stat
 from collections.abc import Callable
@@ -138,8 +137,12 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
     """
     ingest = file.ingest
     cutter = Cutter(ingest.profile)
-    cuts = cutter.cuts if ingest.profile.is_fixed else functools.partial(ingest.local.run, cutter.cuts)
-    with paced.buffer() as view:
+
+    def cuts(window: memoryview, is_end: bool) -> list[int]:
+        return cutter.cuts(window, is_end) if ingest.profile.is_fixed else ingest.local.run(cutter.cuts, window, is_end)
+
+    view = paced.take()
+    try:
         filled, is_end = 0, False
         while not is_end or filled:
             while not is_end and filled < cutter.window_bytes:
@@ -149,10 +152,15 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
             done = 0
             for length in cuts(view[:filled], is_end):
                 leaf = ingest.buffer()
-                leaf[:length] = view[done : done + length]
+                if length == filled:
+                    leaf, view = view, leaf  # the pools exchange a buffer, which saves the copy
+                else:
+                    leaf[:length] = view[done : done + length]
                 file.add(leaf, length)
                 done += length
             view[: filled - done] = view[done:filled]
             filled -= done
+    finally:
+        paced.give(view)
     if not file.size:
         file.add(ingest.buffer(), 0)

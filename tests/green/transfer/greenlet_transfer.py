@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, TypeVar
 
 import pytest
@@ -25,7 +26,9 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.cutting import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaves import FileIngest
+from p2pfs.node.transfer.place import ASK_FIRST
 from p2pfs.node.transfer.reading import Reader, Transfer
+from p2pfs.node.verbs.storing import new_ingest
 from tests.green.world import World, block_owned_by_others, remember_nothing
 from tests.unit.core.dags import Blocks, add_file
 
@@ -205,6 +208,25 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
         reader.fetch_into(link.cid, opened.fileno(), Transfer())
     assert back.read_bytes() == sparse.read_bytes()
     reader.close()
+
+
+@pytest.mark.parametrize(("options", "is_shared"), [({}, False), ({"pinned": False}, True)])
+def test_stores_for_buckets_learn_together_whom_not_to_ask(
+    world: World, options: dict[str, bool], is_shared: bool
+) -> None:
+    settings = SimpleNamespace(replicas=2, write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600)
+    services = SimpleNamespace(
+        config=SimpleNamespace(cluster=settings, storage=settings), cluster=SimpleNamespace(quorum=int, limited=int),
+        local=world.local, placer=world.placer, own_buffers=world.buffers,
+    )
+    for _ in range(ASK_FIRST * len(world.peers)):  # each block goes to one of them at least
+        with closing(new_ingest(services, options)) as work:
+            file = FileIngest(work, wants_sha256=False)
+            add_stream(file, io.BytesIO(random.randbytes(100_000)).readinto, world.paced)
+            file.finish()
+            work.join()
+    assert all(map(world.placer.of_buckets.asks, world.peers)) != is_shared
+    assert (world.buffers.in_use, world.paced.in_use) == (0, 0)
 
 
 def fetched(world: World, data: bytes, path: Path) -> bytes:

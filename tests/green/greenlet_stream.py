@@ -1,0 +1,23 @@
+"""A stream over a socket of gevent's."""
+
+import socket
+
+from p2pfs import green
+from p2pfs.net.stream import Stream
+
+
+def test_a_look_takes_no_byte_and_lets_nobody_else_run():
+    ours, theirs = socket.socketpair()
+    stream, group, ran = Stream(ours, "other"), green.Group("others"), []
+    ours.settimeout(7)
+    group.spawn("other", ran.append, True)
+    assert not stream.can_read()
+    assert (ran, ours.gettimeout()) == ([], 7)
+    theirs.sendall(b"line\n")
+    assert stream.can_read()
+    assert stream.read_line(5) == b"line\n"
+    assert not stream.can_read()
+    theirs.close()
+    assert stream.can_read(), "the end"
+    stream.close()
+    group.close()
