@@ -101,8 +101,8 @@ class Node:
     )
     capacity: float = _option(
         kinds.number(0.01, 10000), "1.0",
-        """This node's share of the data: one with 2.0 gets twice as much as one with 1.0. Terabytes of disk make a good
-        number.""",
+        """This node's share of the data: one with 2.0 gets up to twice as much as one with 1.0, but no block twice.
+        Terabytes of disk make a good number.""",
     )
     buffers: int = _option(
         kinds.size("16MiB"), "64MiB",

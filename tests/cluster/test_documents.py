@@ -149,6 +149,22 @@ def test_the_metrics_reach_a_file(cluster: Cluster, tmp_path: Path) -> None:
         assert (f"# TYPE {name} " in written) is not name.startswith("p2pfs_http_"), name  # those are the HTTP door's
 
 
+@pytest.mark.skipif(shutil.which("jq") is None, reason="the scripts need jq")
+def test_a_backup_brings_names_and_their_newest_versions_into_a_new_cluster(tmp_path: Path) -> None:
+    back_up, restore = fences(section("OPERATIONS.md", "Back up and restore everything"), "sh")
+    versions = [("notes", "first"), ("notes", "second"), ("it's $a b", "first")]
+    with Cluster(tmp_path / "old", 1) as (old,):
+        for name, text in versions:
+            (tmp_path / "file").write_text(text)
+            old.cli("store", f"--name={name}", str(tmp_path / "file"))
+        shell(back_up, tmp_path, P2PFS_NODE=str(old.control))
+    with Cluster(tmp_path / "new", 1) as (new,):
+        shell(restore, tmp_path, P2PFS_NODE=str(new.control))
+        assert sorted(row["name"] for row in new.json("ls")) == sorted(name for name, _ in versions)
+        for name, text in dict(versions).items():
+            assert shell('p2pfs-cli cat "$NAME"', tmp_path, P2PFS_NODE=str(new.control), NAME=name) == text
+
+
 @pytest.mark.slow
 def test_a_node_that_died_for_good(tmp_path: Path) -> None:
     file = tmp_path / "f.bin"
