@@ -182,14 +182,19 @@ class Reader:
         behind = Behind(self._local, fd, transfer.size)
         holes = 0
 
+        def write(span: dag.Span, view: memoryview) -> int:
+            try:
+                return self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer)
+            finally:
+                self._buffers.give(view)  # before a flush, which may take long
+
         def leaf(span: dag.Span, view: memoryview) -> None:
             try:
-                behind.wrote(self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer))
+                behind.wrote(write(span, view))
             except errors.P2pfsError as error:
                 transfer.fail("leaf", error)
             finally:
                 slots.release()
-                self._buffers.give(view)
 
         try:
             for span in dag.spans(self._fetcher.branch, cid, 0, transfer.size):

@@ -257,6 +257,14 @@ def test_a_file_is_flushed_as_it_comes_and_only_a_large_one_leaves_the_cache(
     assert taken == steps
 
 
+def test_a_flush_holds_no_buffer(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    held: list[int] = []
+    monkeypatch.setattr(behind, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(os, "fdatasync", lambda fd: held.append(world.buffers.in_use))
+    fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
+    assert held == [0]
+
+
 def test_a_flush_that_fails_ends_the_fetch(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
