@@ -19,6 +19,9 @@ from p2pfs.doors.s3.refusals import S3Error
 
 MOST_ENTRIES = 1000
 MOST_BUCKETS = 10_000
+ROWS_AN_ENTRY = 16
+"""Keys beyond the prefix, or within a common one, are read in vain. So a question asks for this many rows for each
+entry that the one before brought: they cost about as much as another question."""
 _LAST = chr(0x10FFFF)
 _CHECK_BYTES = 6
 _COUNT = re.compile("[0-9]{1,10}")
@@ -62,15 +65,18 @@ class Page(NamedTuple, Generic[AnyRow]):
 
 
 def page(after: After[AnyRow], wish: Wish) -> Page[AnyRow]:
-    """The next page. It asks at most once for each common prefix, and once or twice more."""
+    """The next page. What it costs depends on its entries, not on how many keys they stand for."""
     rows: list[AnyRow] = []
     prefixes: list[str] = []
     if not wish.max_entries:
         return Page(rows, prefixes, "")
     last = ""
     at = max(_before(wish.prefix), _past(wish.marker, wish))
+    expected = wish.max_entries if wish.marker else 1  # a listing that goes on is a long one
     while True:
-        found = after(at, wish.max_entries + 1)
+        had = len(rows) + len(prefixes)
+        limit = min(ROWS_AN_ENTRY * expected, wish.max_entries + 1 - len(rows))
+        found = after(at, limit)
         for row in found:
             if row.key <= at:
                 continue  # of a common prefix that is on the page
@@ -85,8 +91,9 @@ def page(after: After[AnyRow], wish: Wish) -> Page[AnyRow]:
             else:
                 rows.append(row)
                 at = last = row.key
-        if len(found) <= wish.max_entries:
+        if len(found) < limit:
             return Page(rows, prefixes, "")
+        expected = len(rows) + len(prefixes) - had
 
 
 def _entry(key: str, wish: Wish) -> str:

@@ -28,7 +28,7 @@ def listing(asked: Asked) -> Response:
     marker, rest = query.get("upload-id-marker", ""), Kept(wish.marker, [])
     if marker and wish.marker.startswith(wish.prefix):
         rest = Kept(wish.marker, list(islice(shelves.uploads(asked.bucket, wish.marker, _number(marker)), PAGE + 1)))
-    found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key), limit)), wish)
+    found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, most)
     return answer("ListMultipartUploadsResult", [
         ("Bucket", asked.bucket), ("KeyMarker", name(wish.marker)), ("UploadIdMarker", marker),
@@ -51,11 +51,11 @@ def _number(text: str) -> int:
         return 0
 
 
-def _keys_after(shelves: Shelves, bucket: str, key: str) -> Iterator[Kept]:
+def _keys_after(shelves: Shelves, bucket: str, key: str, at_once: int) -> Iterator[Kept]:
     """The keys after one, each with its uploads."""
     ask = shelves.after(rows.UPLOAD, bucket)
-    while found := ask(key, PAGE):
-        key, is_cut = found[-1].key, len(found) == PAGE
+    while found := ask(key, at_once):
+        key, is_cut = found[-1].key, len(found) == at_once
         for name, some in groupby(found, lambda it: it.key):
             yield Kept(name, list(islice(shelves.uploads(bucket, name), PAGE + 1) if is_cut and name == key else some))
         if not is_cut:

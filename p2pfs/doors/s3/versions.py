@@ -25,7 +25,7 @@ def listing(asked: Asked) -> Response:
     shelves.bucket(asked.bucket)
     wish = wish_versions(query)
     rest = _rest(shelves, asked.bucket, wish, query.get("version-id-marker", ""))
-    found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key), limit)), wish)
+    found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, wish.max_entries)
     name = namer(query.get("encoding-type", ""))
     fields = head(asked, wish, last is not None)
@@ -47,12 +47,12 @@ def _rest(shelves: Shelves, bucket: str, wish: Wish, version_id: str) -> Kept:
     return Kept(key, list(islice(shelves.versions(bucket, key, id), PAGE + 1)), has_latest=False)
 
 
-def _keys_after(shelves: Shelves, bucket: str, key: str) -> Iterator[Kept]:
+def _keys_after(shelves: Shelves, bucket: str, key: str, at_once: int) -> Iterator[Kept]:
     """The keys after one, each with what there is: rows of both kinds, side by side."""
     newest, older = (shelves.after(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
     while True:
-        found = [ask(key, PAGE) for ask in (newest, older)]
-        ends = [some[-1].key for some in found if len(some) == PAGE]
+        found = [ask(key, at_once) for ask in (newest, older)]
+        ends = [some[-1].key for some in found if len(some) == at_once]
         end = min(ends, default=None)
         by_key: dict[str, list[Object]] = {}
         for it in (*found[0], *(it for it in found[1] if it.key != end)):

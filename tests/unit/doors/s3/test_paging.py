@@ -22,11 +22,12 @@ class Catalog:
 
     def __init__(self, keys: set[str]) -> None:
         self.keys = sorted(key.encode() for key in keys)
-        self.questions = 0
+        self.questions = self.rows = 0
 
     def after(self, key: str, limit: int) -> list[Row]:
         self.questions += 1
         at = bisect_right(self.keys, key.encode())
+        self.rows += len(self.keys[at : at + limit])
         return [Row(found.decode()) for found in self.keys[at : at + limit]]
 
 
@@ -79,6 +80,17 @@ def test_a_large_common_prefix_costs_one_question() -> None:
     found = page(catalog.after, Wish(delimiter="/"))
     assert (found.prefixes, [row.key for row in found.rows]) == (["a/", "b/", "c/"], ["d"])
     assert catalog.questions == 4
+
+
+@pytest.mark.parametrize("wish", [Wish(delimiter="/"), Wish("07/0001"), Wish("07/", "/"), Wish("none"), Wish()], ids=str)
+@pytest.mark.parametrize("each", [1, 5, 16, 17, 1500])
+def test_a_page_reads_rows_in_proportion_to_its_entries(wish: Wish, each: int) -> None:
+    keys = {f"{folder:02}/{number:04}" for folder in range(40) for number in range(each)}
+    catalog = Catalog(keys)
+    found = page(catalog.after, wish)
+    assert (entries_of(found), found.is_truncated) == naive(keys, wish)
+    assert catalog.rows <= 16 * (len(entries_of(found)) + 1)
+    assert catalog.questions <= len(found.prefixes) + 3
 
 
 def test_a_key_is_looked_for_with_one_question() -> None:
