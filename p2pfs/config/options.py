@@ -208,6 +208,12 @@ class Storage:
         "Bytes of the disk that blocks leave free for others and for the catalog.",
         reloadable=True,
     )
+    page_cache: str = _option(
+        kinds.choice("reread", "always"), "reread",
+        """When large blocks go through the kernel's page cache. reread: once somebody reads them for the second time,
+        else by direct I/O, which takes less CPU time. always: for Btrfs with compression, for slow disks whose new
+        files are read at once, and where transparent huge pages are off.""",
+    )
     max_pins: int = _option(
         kinds.integer(1, 1_000_000_000), "2000000",
         """Records in the catalog at most, pins and what is remembered of removed ones: 1.2 GB of disk for a million. A

@@ -134,7 +134,9 @@ class Node:
 
     def _open_store(self) -> DiskStore:
         storage = self.config.storage
-        return DiskStore(self._data_dir, max_size=storage.max_size or None, reserve_free=storage.reserve_free)
+        return DiskStore(
+            self._data_dir, storage.max_size or None, storage.reserve_free, is_direct=storage.page_cache == "reread"
+        )
 
     def _open_catalog(self, may_have_blocks: bool) -> Catalog:
         catalog = Catalog(self._data_dir / "catalog.sqlite")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import resource
 import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from p2pfs.store import direct
 from p2pfs.store.ages import stamp_ns
 from p2pfs.store.files import sync_folder, write_all
 from p2pfs.store.folders import ShardFolders
@@ -52,9 +52,8 @@ def token(changed_ns: int) -> int:
     return changed_ns + 1 if is_rounded and time.time_ns() - changed_ns < _ROUNDED_NS else changed_ns
 
 
-def read(fd: int, into: memoryview) -> int | None:
-    """The whole file into the buffer; its length, None when it is longer than the buffer."""
-    length = 0
+def read(fd: int, into: memoryview, length: int = 0) -> int | None:
+    """The whole file into the buffer, which has `length` bytes of it; its length, None when it does not fit."""
     while count := os.readv(fd, [into[length:]]) if length < len(into) else len(os.read(fd, 1)):
         length += count
         if length > len(into):
@@ -62,29 +61,13 @@ def read(fd: int, into: memoryview) -> int | None:
     return length
 
 
-def read_in_passing(fd: int, into: memoryview) -> bool:
-    """Fill a view that begins at a page. False: read it the usual way.
-
-    A file that is not in the page cache stays out of it: to put it there takes longer than to hash it.
-    """
-    try:
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)  # or the question for one byte would fetch many
-        with contextlib.suppress(BlockingIOError):
-            os.preadv(fd, [into[:1]], 0, os.RWF_NOWAIT)
-            return os.preadv(fd, [into], 0) == len(into)
-        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
-        count = os.preadv(fd, [into], 0)
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)  # the page of that byte
-    except OSError:
-        return False
-    return count == len(into)
-
-
 class NewFile:
     """A read-only file on its way to its name; each step may raise OSError (see `write_files`)."""
 
-    def __init__(self, path: str, temp: str, data: memoryview, clone: Clone | None = None) -> None:
-        """`clone` has these bytes already."""
+    def __init__(
+        self, path: str, temp: str, data: memoryview, clone: Clone | None = None, is_direct: bool = False
+    ) -> None:
+        """`clone` has these bytes already. `is_direct`: a large one stays out of the page cache."""
         self.path = path
         self.folder = path.rpartition("/")[0]
         self.size = len(data)
@@ -94,14 +77,16 @@ class NewFile:
         self._where = temp
         self._data = data
         self._clone = clone
+        self._is_direct = is_direct
         self._fd = -1
 
     def write(self) -> None:
         """Its bytes, under the temporary name."""
-        # Not by direct I/O: a store gains a sixth, and a get soon after it, which has to read the disk, loses more.
         if self._clone is None:
             self._fd = os.open(self._where, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
-            write_all(self._fd, self._data)
+            done = direct.write(self._fd, self._data) if self._is_direct else 0
+            if done < self.size:
+                write_all(self._fd, self._data[done:])
         else:
             self._where, self._fd = self._clone.path, self._clone.take_over()
         now = stamp_ns()

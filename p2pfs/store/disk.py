@@ -21,7 +21,7 @@ from typing import TypeVar
 from p2pfs import errors
 from p2pfs.core.multihash import Multihash, matches, shard_of
 from p2pfs.core.wire import MAX_BLOCK, MAX_SMALL
-from p2pfs.store import blockfile, folders, layout
+from p2pfs.store import blockfile, direct, folders, layout
 from p2pfs.store.base import Outcome, Seen, Usage, check_block, check_buffer
 from p2pfs.store.blockfile import ABSENT, NewFile
 from p2pfs.store.changes import Changes
@@ -41,9 +41,10 @@ class DiskStore:
     """A `BlockStore` (the contract is there) in a data directory that this process holds the lock of."""
 
     def __init__(
-        self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0
+        self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
+        is_direct: bool = True,
     ) -> None:
-        """Open, or lay out, the store. Sizes in bytes, max_size None for no limit.
+        """Open, or lay out, the store. Sizes in bytes, max_size None for no limit. `is_direct`: see `direct`.
 
         Raises NoSpace, Busy, Refused.
         """
@@ -52,6 +53,8 @@ class DiskStore:
         self._temp = os.path.join(self._data_dir, layout.TEMP)
         self._numbers = itertools.count()
         self._changes = Changes()
+        self._is_direct = is_direct
+        self._rereads = direct.Rereads()
         try:
             is_new = not os.path.exists(self._blocks)
             folders.prepare(self._data_dir)
@@ -139,7 +142,7 @@ class DiskStore:
             fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
             try:
                 found = os.fstat(fd)
-                length = blockfile.read(fd, into[:MAX_BLOCK])
+                length = self._read_file(block, fd, found.st_size, into[:MAX_BLOCK])
                 # A FIFO gives no bytes, which is what an empty block is.
                 if length is not None and stat.S_ISREG(found.st_mode) and matches(block, into[:length]):
                     return length
@@ -160,12 +163,16 @@ class DiskStore:
         with contextlib.suppress(OSError):
             fd = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
             try:
-                length = blockfile.read(fd, into[:MAX_BLOCK])
+                length = self._read_file(block, fd, os.fstat(fd).st_size, into[:MAX_BLOCK])
             finally:
                 os.close(fd)
             if length:
                 return length
         return self.read(block, into)  # which knows what is wrong, if anything is
+
+    def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
+        is_direct = self._is_direct and size >= direct.LEAST_BYTES and not self._rereads.is_again(block)
+        return blockfile.read(fd, into, direct.read(fd, into[:size]) if is_direct else 0)
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
         """See `BlockStore.iterate`."""
@@ -191,9 +198,11 @@ class DiskStore:
         try:
             size = os.fstat(source).st_size
             is_right = scratch is None or (
-                size == len(scratch) and blockfile.read_in_passing(source, scratch) and matches(block, scratch)
+                size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
             )
             return is_right and may_share(offset, size) and share(source, 0, size, fd, offset)
+        except OSError:  # `read` will tell what is wrong
+            return False
         finally:
             os.close(source)
 
@@ -275,7 +284,8 @@ class DiskStore:
             return refusal
         except OSError as error:
             return self._cannot_write(path, error)
-        return NewFile(path, f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._numbers)}", data, clone)
+        temp = f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._numbers)}"
+        return NewFile(path, temp, data, clone, self._is_direct)
 
     def _settle(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
         if file.error is None:

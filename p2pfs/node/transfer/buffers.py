@@ -24,6 +24,7 @@ from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green
 from p2pfs.core import wire
+from p2pfs.store import direct
 
 SMALL = wire.MAX_SMALL
 """Blocks up to this size need no buffer of a pool: they are ordinary bytes, counted by a `Room`."""
@@ -113,7 +114,7 @@ class Turns(Buffers):
 
 
 class BufferPool(Turns):
-    """At most `count` buffers of 2 MiB; only the pages that were touched take memory."""
+    """At most `count` buffers of 2 MiB; each takes its memory when it is first used."""
 
     def __init__(self, name: str, total_bytes: int) -> None:
         self.name = name
@@ -138,8 +139,7 @@ class BufferPool(Turns):
         if not self._enter(wait_s, check):
             raise errors.Busy(f"all {self.count} {self.name} buffers were in use for {wait_s:g} s; see [node] buffers")
         try:
-            # Anonymous mappings, not bytearrays: malloc would keep and fragment freed megabytes.
-            return memoryview(self._free.pop() if self._free else mmap.mmap(-1, wire.MAX_BLOCK))
+            return direct.buffer_in(self._free.pop()) if self._free else direct.new_buffer()
         except OSError as error:
             self._leave()
             raise errors.Busy(f"no memory for one of {self.count} {self.name} buffers: {error.strerror}") from error
