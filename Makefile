@@ -9,7 +9,7 @@ BIN = .venv/bin
 READY = .venv/.ready
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli kit
 
-.PHONY: help venv demo test test-trouble test-slow properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb clean
+.PHONY: help venv demo test test-trouble test-slow properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' Makefile
@@ -84,6 +84,9 @@ deb: $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: servi
 test-deb: deb  ## the package and its service in a Debian that systemd boots; root, debootstrap and systemd-container
 	kit/systemd.sh "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
 
+test-manual: deb  ## every command of the pages for users, on four such machines; the same needs, and npm
+	$(BIN)/python -m kit.walk "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
+
 soak: $(READY)  ## an hour of full load on three nodes: nobody is taken for dead, nothing grows
 	$(BIN)/python -m kit.soak $(ARGS)
 
@@ -107,5 +110,5 @@ reference: $(READY)  ## write conf/node.ini, docs/CONFIGURATION.md, man pages an
 	$(BIN)/python -m tests.released.surface
 
 clean:  ## remove everything that can be made again
-	rm -rf .venv .peers .fuzz .deps .debian build dist *.egg-info .hypothesis .mypy_cache .pytest_cache .ruff_cache
+	rm -rf .venv .peers .fuzz .deps .debian .debian-manual build dist *.egg-info .hypothesis .mypy_cache .pytest_cache .ruff_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
