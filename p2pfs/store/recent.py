@@ -18,8 +18,8 @@ from p2pfs.store.files import make_folder, sync_file_system, sync_folder
 
 log = logging.getLogger(__name__)
 
-LEAST_BLOCKS = 8
-"""For fewer it is not worth it: their bytes are written twice."""
+LEAST_BLOCKS = 2
+"""A block that comes alone gains too little: its bytes would be written twice."""
 MOST_BYTES = 16 * 1024 * 1024
 """Of a log. There are two at most: one is written, and the one before it is about to go."""
 _HEAD = struct.Struct(">BI")
