@@ -31,7 +31,7 @@ from kit.bench.healing import heal
 from kit.bench.inside import inside
 from kit.bench.one_node import one
 from kit.bench.references import ids, loopback
-from kit.bench.s3 import s3
+from kit.bench.s3 import lists, s3
 from kit.bench.sharing import shared
 from kit.bench.small_files import small
 from kit.bench.starting import overhead, ready
@@ -46,7 +46,9 @@ ROWS: dict[str, Callable[[Bench], None]] = {
 }
 SLOW: dict[str, Callable[[Bench], None]] = {
     row.__name__: row
-    for row in (heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, aws, shared, daily)
+    for row in (
+        heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, lists, aws, shared, daily,
+    )
 }
 """Minutes for each run, or more programs to install: only when asked for."""
 

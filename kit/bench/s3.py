@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import json
 import statistics
 import time
@@ -11,6 +13,8 @@ from kit.bench.bench import Bench, pids
 from kit.bench.table import Row, Wanted
 from kit.bench.web import wrk
 from kit.cluster import Cluster
+from kit.peers.peer import Missing
+from kit.peers.seaweedfs import SeaweedFS
 from kit.processes import cpu_s
 from kit.s3 import Door, serving
 from p2pfs.core.ledger import Change, Place
@@ -18,6 +22,8 @@ from p2pfs.doors.node import Node
 from p2pfs.doors.s3.rows import OBJECT, to_object
 
 CLIENTS = 32
+LEAST = {"PUT": 1000, "GET": 2000}
+"""Objects a second that are wanted."""
 SMALL_BYTES = 4096
 LISTS = 30
 MOST_PUTS = 5000
@@ -34,27 +40,38 @@ BODY = f'string.format("%012d", number) .. string.rep("x", {SMALL_BYTES - 12})'
 
 
 def s3(bench: Bench) -> None:
-    """Small objects, and a listing. Three nodes, two copies; all requests go to the first."""
-    rates: dict[str, list[float]] = {"PUT": [], "GET": []}
-    costs: dict[str, list[float]] = {"PUT": [], "GET": []}
-    lists, there = [], 0
-    for run in range(bench.runs):
+    """Small objects on three nodes with two copies, all through the first; beside SeaweedFS, where that is."""
+    rates, costs, references = (collections.defaultdict[str, list[float]](list) for _ in range(3))
+    for _ in range(bench.runs):
         with bench.place() as place, serving(place / "nodes") as (cluster, ports):
             Door(ports)("PUT", "/bench")
-            for method in rates:
-                rate, cost = small(bench, place, cluster, ports[0], method)
+            for method in LEAST:
+                rate, cost = small(bench, place, pids(cluster), ports[0], method)
                 rates[method].append(rate)
                 costs[method].append(cost)
-            if run == bench.runs - 1:  # it takes minutes
-                there = fill(cluster, bench.scaled(1_000_000, 2000))
-                lists = [list_ms(ports[0], there) for _ in range(bench.runs)]
-    for method, least in (("PUT", 1000), ("GET", 2000)):
-        what = f"S3: {method} of {SMALL_BYTES // 1024} KiB, {CLIENTS} clients"
-        bench.add(Row(what, "a s", rates[method], Wanted(">=", least), cpu_s=costs[method], cpu_per="1000 objects"))
-    bench.add(Row(f"S3: list 1000 keys of {there:,}", "ms", lists, Wanted("<", 20)))
+        with contextlib.suppress(Missing), bench.place() as place, SeaweedFS(place) as seaweedfs:
+            port = seaweedfs.serve_s3()
+            for method in LEAST:
+                references[method].append(small(bench, place, [], port, method)[0])
+    for method, least in LEAST.items():
+        bench.add(Row(f"S3: {method} of {SMALL_BYTES // 1024} KiB, {CLIENTS} clients", "objects/s", rates[method],
+                      Wanted(">=", least), "SeaweedFS", references[method], costs[method], "1000 objects"))
 
 
-def small(bench: Bench, place: Path, cluster: Cluster, port: int, method: str) -> tuple[float, float]:
+def lists(bench: Bench) -> None:
+    """Pages out of a million keys in a thousand folders, which have just come."""
+    with bench.place() as place, serving(place / "nodes") as (cluster, ports):
+        door = Door(ports[:1])
+        door("PUT", "/bench")
+        door("PUT", "/bench/small/0", bytes(SMALL_BYTES))
+        there = fill(cluster, bench.scaled(1_000_000, 2000))
+        keys = [list_ms(ports[0], there) for _ in range(bench.runs)]
+        folders = [page_ms(door, {"delimiter": "/"}, "}CommonPrefixes", min(there // 1000, 1000)) for _ in keys]
+    bench.add(Row(f"S3: list 1000 keys of {there:,}", "ms", keys, Wanted("<", 20)))
+    bench.add(Row("S3: list their folders, 1000 keys in each", "ms", folders))
+
+
+def small(bench: Bench, place: Path, daemons: list[int], port: int, method: str) -> tuple[float, float]:
     """Requests a second, and CPU seconds of all nodes for a thousand of them.
 
     Each PUT has a new key and new content; GETs go through all that these left.
@@ -65,9 +82,9 @@ def small(bench: Bench, place: Path, cluster: Cluster, port: int, method: str) -
     heads.write_bytes("|".join(head(door, port, method, f"/bench/{key}") for key in keys).encode())
     script.write_text(SCRIPT.format(heads=heads, body=BODY if method == "PUT" else '""'))
     bench.warm()
-    before = cpu_s(pids(cluster))
+    before = cpu_s(daemons)
     rate, _ = wrk(f"http://127.0.0.1:{port}", CLIENTS, seconds, "--script", str(script))
-    return rate, 1000 * (cpu_s(pids(cluster)) - before) / (rate * seconds)
+    return rate, 1000 * (cpu_s(daemons) - before) / (rate * seconds)
 
 
 def head(door: Door, port: int, method: str, path: str) -> str:
@@ -90,7 +107,7 @@ def fill(cluster: Cluster, count: int) -> int:
     with Node(str(cluster[0].control)) as node:
         model = to_object(node.rows(after=Place(OBJECT, "bench", "small/"), limit=1)["rows"][0])
         while at < count:
-            made = [model.but(key=f"many/{number:09}") for number in range(at, at + 1000)]
+            made = [model.but(key=key_of(number)) for number in range(at, at + 1000)]
             node.change(Change(tuple((it.place("bench"), it.value()) for it in made)))
             at += len(made)
     return at
@@ -98,12 +115,20 @@ def fill(cluster: Cluster, count: int) -> int:
 
 def list_ms(port: int, count: int) -> float:
     """Median time of a page of a thousand keys, from anywhere among so many."""
-    door, times = Door([port]), []
-    for number in range(0, count - 1000, count // LISTS):
-        query = {"list-type": "2", "prefix": "many/", "start-after": f"many/{number:09}"}
-        begin = time.monotonic()
-        answer = door("GET", "/bench", query=query)
-        times.append(1000 * (time.monotonic() - begin))
-        if len(answer.texts("}Key")) != 1000:
-            raise RuntimeError(json.dumps([answer.status, answer.body[:300].decode()]))
-    return statistics.median(times)
+    starts = range(0, count - 1000, count // LISTS)
+    return statistics.median(page_ms(Door([port]), {"start-after": key_of(at)}, "}Key", 1000) for at in starts)
+
+
+def page_ms(door: Door, query: dict[str, str], entry: str, entries: int) -> float:
+    """The time of one page of what `fill` made. Raises RuntimeError unless it has so many such entries."""
+    begin = time.monotonic()
+    answer = door("GET", "/bench", query={"list-type": "2", "prefix": "many/", **query})
+    seconds = time.monotonic() - begin
+    if len(answer.texts(entry)) != entries:
+        raise RuntimeError(json.dumps([answer.status, answer.body[:300].decode()]))
+    return 1000 * seconds
+
+
+def key_of(number: int) -> str:
+    """Of one of many objects."""
+    return f"many/{number // 1000:06}/{number % 1000:03}"

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
+from kit.bench.s3 import key_of
 from p2pfs.core.cid import CID, RAW
 from p2pfs.core.keepers_log import Entry
 from p2pfs.core.layout import BalancedLayout, Link
@@ -87,7 +88,7 @@ def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
     level = ledger.level
     for first in range(0, objects, 1000):
         level = level._replace(seq=level.seq + 1)
-        rows = (Row(Place(OBJECT, bucket, f"many/{it:09}"), 0, values[it % ROOTS]) for it in range(first, first + 1000))
+        rows = (Row(Place(OBJECT, bucket, key_of(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
         ledger.apply([Entry(level.seq, level.term, command(rows))], level)
     ledger.close()
 

@@ -8,7 +8,7 @@ import statistics
 from collections.abc import Iterator
 from pathlib import Path
 
-from kit.bench.s3 import SMALL_BYTES, list_ms
+from kit.bench.s3 import SMALL_BYTES, key_of, list_ms
 from kit.cluster import Cluster, free_port, wait_until
 from kit.s3 import Door, make_key
 from kit.scale.blocks import SLOW_S
@@ -39,7 +39,7 @@ def bucket(folder: Path, objects: int) -> Iterator[Row]:
             yield Row("objects: CPU of the first audit", objects, node.cpu_s() - cpu_s, "s")
             yield Row("objects: a page of 1,000 keys", objects, list_ms(port, objects), "ms")
             yield Row("objects: a PUT", objects, 1000 * statistics.median(seconds_of(put) for _ in range(PUTS)), "ms")
-            door("DELETE", f"/bench/many/{objects // 2:09}")
+            door("DELETE", f"/bench/{key_of(objects // 2)}")
             cpu_s = node.cpu_s()
             node.cli("gc", timeout=SLOW_S)
             yield Row("objects: CPU of a later audit", objects, node.cpu_s() - cpu_s, "s")

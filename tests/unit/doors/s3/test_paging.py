@@ -82,7 +82,7 @@ def test_a_large_common_prefix_costs_one_question() -> None:
     assert catalog.questions == 4
 
 
-@pytest.mark.parametrize("wish", [Wish(delimiter="/"), Wish("07/0001"), Wish("07/", "/"), Wish("none"), Wish()], ids=str)
+@pytest.mark.parametrize("wish", [Wish(delimiter="/"), Wish("07/0001"), Wish("07/", "/"), Wish("none"), Wish()])
 @pytest.mark.parametrize("each", [1, 5, 16, 17, 1500])
 def test_a_page_reads_rows_in_proportion_to_its_entries(wish: Wish, each: int) -> None:
     keys = {f"{folder:02}/{number:04}" for folder in range(40) for number in range(each)}
