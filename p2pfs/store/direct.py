@@ -28,7 +28,7 @@ REMEMBERED = 4096
 def new_buffer() -> memoryview:
     """Room for the largest block, in a huge page where the kernel has one. Raises OSError."""
     # A mapping, not a bytearray: malloc would keep and fragment freed megabytes. What is never touched takes no memory.
-    mapped = mmap.mmap(-1, MAX_BLOCK + HUGE_PAGE_BYTES, flags=mmap.MAP_PRIVATE)
+    mapped = mmap.mmap(-1, MAX_BLOCK + HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError):
         mapped.madvise(mmap.MADV_HUGEPAGE)
     return buffer_in(mapped)

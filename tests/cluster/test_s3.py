@@ -369,3 +369,17 @@ def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: Door
     owner = {"x-amz-expected-bucket-owner": "somebody"}
     assert door("GET", "/ruled/site/a", headers=owner).outcome == (403, "AccessDenied")
     assert door("DELETE", "/ruled", query={"policy": ""}).status == 204, "who administers can always take it back"
+
+
+def test_versions_and_uploads_of_more_keys_than_one_question_brings(door: Door) -> None:
+    door("PUT", "/crowded")
+    status = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+    assert door("PUT", "/crowded", status, {"versioning": ""}).status == 200
+    keys = sorted([f"a/{number:02}" for number in range(18)] + ["a/03", "b"] * 18 + ["c/d"])
+    for key in keys:
+        door("PUT", f"/crowded/{key}", b"x")
+        door("POST", f"/crowded/{key}", query={"uploads": ""})
+    for kind in ("versions", "uploads"):
+        assert door("GET", "/crowded", query={kind: ""}).texts("}Key") == keys
+        folded = door("GET", "/crowded", query={kind: "", "delimiter": "/"})
+        assert (folded.texts("}Key"), folded.texts("}Prefix")[1:]) == (["b"] * 18, ["a/", "c/"])

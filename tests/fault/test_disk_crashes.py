@@ -81,6 +81,7 @@ def in_child(run: Callable[[], object]) -> int:
 
 @pytest.mark.parametrize("step", ["write", "fdatasync", "close", "rename", "fsync"])
 @pytest.mark.parametrize("call", [1, 3, 5])
+@pytest.mark.usefixtures("without_log")
 def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, call: int) -> None:
     store = DiskStore(tmp_path)
     several = [memoryview(b"one of five blocks: %d" % number * 50) for number in range(5)]
@@ -204,8 +205,14 @@ os.write(1, b"returned")
 """
 
 
-def test_each_block_of_a_batch_takes_the_durable_order(tmp_path: Path) -> None:
-    calls = trace_of(tmp_path, SOME_PUTS)
+def test_a_batch_is_in_a_synced_log_before_any_block_has_its_name(tmp_path: Path) -> None:
+    before = trace_of(tmp_path, SOME_PUTS).partition("rename(")[0]
+    log = r"\d+<\S*/recent/1>"
+    assert re.search(rf"fsync\(\d+<\S*/recent>\) += 0.*write\({log}.*fdatasync\({log}\) += 0", before, re.DOTALL)
+
+
+def test_without_a_log_each_block_of_a_batch_takes_the_durable_order(tmp_path: Path) -> None:
+    calls = trace_of(tmp_path, "from p2pfs.store import disk; disk.LEAST_BLOCKS = 6" + SOME_PUTS)
     for number in range(5):
         written = re.search(rf"write\(\d+<(\S*/temp/\w/\d+)>, \"traced {number}\", 8\) += 8", calls)
         assert written
