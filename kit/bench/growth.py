@@ -68,20 +68,17 @@ def _sparse_costs(bench: Bench, size: int) -> list[Cost]:
 
 
 def holes(bench: Bench) -> None:
-    """A directory with a disk image, nearly all of it a hole, beside one with the image's data alone."""
+    """A disk image, nearly all of it a hole, beside its data alone; both without their plain SHA-256."""
     data, size = bench.size // 10, SPARSE_TIMES * bench.size
     rows: dict[str, list[float]] = {"store": [], "get": [], "store alone": [], "get alone": [], "room": []}
     for _ in range(bench.runs):
         with bench.place() as place, Cluster(place, 1) as cluster:
             for kind, length in ((" alone", data), ("", size)):
-                folder = place / f"image{kind}"
-                folder.mkdir()
-                file = random_file(folder / "disk.raw", data)
+                file, back = random_file(place / f"image{kind}", data), place / f"back{kind}"
                 os.truncate(file, length)
-                rows[f"store{kind}"].append(cli(cluster, 0, "store", str(folder)).seconds)
-                back = place / f"back{kind}"
-                rows[f"get{kind}"].append(cli(cluster, 0, "get", folder.name, str(back)).seconds)
-            rows["room"].append((back / "disk.raw").stat().st_blocks * 512 / MIB)
+                rows[f"store{kind}"].append(cli(cluster, 0, "store", "--no-sha256", str(file)).seconds)
+                rows[f"get{kind}"].append(cli(cluster, 0, "get", file.name, str(back)).seconds)
+            rows["room"].append(back.stat().st_blocks * 512 / MIB)
     what = f"{size / 2**30:g} GiB with {data // MIB} MiB in it"
     for verb in ("store", "get"):
         alone = rows[f"{verb} alone"]

@@ -22,7 +22,7 @@ def written(path: str, text: str) -> str:
 def content(page: Pages, a: Machine, *_: Machine) -> None:
     """USING: store, get, list and remove."""
     a.alice(FILES)
-    a.alice("truncate -s 1100M backup.img; p2pfs-cli store backup.img; rm backup.img")
+    a.alice(f"truncate -s 64G backup.img; {page('p2pfs-cli store --no-sha256')}; rm backup.img")
     a.alice("p2pfs-cli store --name=logs/a build.log")
     for begin in ("store --name=photos", "store --keep", "store --expires", "store --encrypt ~", "get photos /tmp/",
                   "get --update", "get photos ~", "cat backup", "ls", "ls --versions", "stat photos", "explain photos",

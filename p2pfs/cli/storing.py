@@ -38,7 +38,7 @@ def store(call: Call) -> int:
                 source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
                 dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
-                expires_s=call.duration("--expires"), **left_out(call),
+                expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"], **left_out(call),
             )
         call.output.result({**plain(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
         where = f"{stored.replicas} copies on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"

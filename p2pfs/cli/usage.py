@@ -14,7 +14,7 @@ p2pfs-cli: store files in a p2pfs cluster by their content, and get them back ve
 Usage:
   p2pfs-cli [options] store [--encrypt | --passphrase | --convergent | --plain] [--name=NAME]
                             [--replicas=N] [--chunker=C] [--hash=H] [--dry-run] [--keep=N] [--expires=TIME]
-                            [--preserve | --no-preserve] [--strict] [--one-file-system]
+                            [--preserve | --no-preserve] [--strict] [--one-file-system] [--no-sha256]
                             [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
@@ -147,6 +147,8 @@ Options of some verbs:
   --exclude=PATTERN  leave out what .gitignore would with this line; may be given several times
   --exclude-from=FILE  as many patterns as the file has lines
   --one-file-system  leave out what is mounted below PATH
+  --no-sha256        do without the name sha256:HEX, for which the holes of a sparse file are hashed, too;
+                     CID and checks stay the same
   --strict           store nothing when anything has to be left out
   --preserve         keep modes and times; CIDs are others then
   --no-preserve      do not, whatever client.ini says

@@ -24,6 +24,7 @@ class Storing(Connected):
         progress: OnProgress | None = None, exclude: str | Sequence[str] = (),
         exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (), one_file_system: bool = False,
         strict: bool = True, preserve: bool | None = None, keep: int | None = None, expires_s: float | None = None,
+        sha256: bool = True,
     ) -> Stored:
         """Keep a file, a directory with all below it, or what a binary file object still gives, and pin it.
 
@@ -47,6 +48,8 @@ class Storing(Connected):
         `keep`: so many versions of the name stay, this one and the newest of the others. `expires_s`: after so many
         seconds the pin goes by itself.
 
+        With `sha256=False` a file does not get the name `sha256:HEX`, for which its holes are hashed, too.
+
         `encrypt`: before anything leaves this process (docs/ENCRYPTION.md). True, or where the key comes from: "link"
         (it is in the link), "key-file", "passphrase", "convergent"; None: as client.ini says, False: not. What to call
         the content afterwards is `Stored.link`; its pin has no name unless one is given.
@@ -60,7 +63,7 @@ class Storing(Connected):
         choice = choose(source, exclude, exclude_from, one_file_system, strict, bool(preserve))
         options = {
             "name": name, "replicas": replicas, "chunker": chunker, "hash": hash, "dry_run": bool(dry_run) or None,
-            "keep": keep, "expires_s": expires_s,
+            "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False,
         }
         if name is not None and name.startswith(SCHEME):
             return self._store_object(source, name, options, encrypt, progress)

@@ -6,7 +6,7 @@ authority's file may hold several certificates: during a rotation of the secret 
 Cipher, socket buffers and the size of a send are left at their defaults. Blocks of 1 MiB between two gevent processes
 over loopback ran at 1.25 to 1.5 GiB/s (6 GiB/s without TLS); 256 KiB to 4 MiB of socket buffer, and sends of 16 KiB,
 256 KiB or 1 MiB stayed within that spread. AES-128 gave a tenth more. TLS over memory buffers (`ssl.MemoryBIO`) takes
-the same CPU time and one copy more.
+the same CPU time and one copy more. OpenSSL's read-ahead, which `ssl` does not offer, makes no fetch faster.
 """
 
 from __future__ import annotations

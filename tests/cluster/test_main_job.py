@@ -59,6 +59,18 @@ def test_every_way_to_name_a_file(cluster: Cluster, big_file: Path) -> None:
         assert b.json("stat", ref)[0]["cid"] == receipt["cid"]
 
 
+def test_a_file_without_its_sha256_is_the_same_and_loses_no_name(cluster: Cluster, tmp_path: Path) -> None:
+    a, b, _ = cluster
+    (file := tmp_path / "image.raw").write_bytes(random.randbytes(3_000_000))
+    (without,) = a.json("store", "--no-sha256", str(file))
+    b.cli("get", file.name, str(tmp_path / "back"))
+    assert (tmp_path / "back").read_bytes() == file.read_bytes()
+    (usual,) = a.json("store", str(file))
+    assert (without["sha256"], without["cid"]) == (None, usual["cid"])
+    a.cli("store", "--no-sha256", str(file))
+    assert b.json("stat", f"sha256:{usual['sha256']}")[0]["cid"] == usual["cid"]
+
+
 def test_a_pin_that_is_called_like_a_cid_takes_nothing_over(cluster: Cluster, big_file: Path, tmp_path: Path) -> None:
     a, b, _ = cluster
     tree = tmp_path / "tree"

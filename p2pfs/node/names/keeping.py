@@ -144,7 +144,7 @@ class Keeping:
             self._say_all(hasty)
             self._insist(self.ledger.write, write)
         self._say_all(step)
-        if step.level is not None:
+        if step.level is not None:  # at once: keepers that gather changes first save little CPU time, and no waiting
             self._became(step.level, self._insist(self.ledger.apply, step.apply, step.level), step.apply)
 
     def _take_page(self, page: Page, rows: list[Row], done: green.Event) -> None:

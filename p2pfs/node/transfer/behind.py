@@ -8,7 +8,7 @@ from p2pfs.store.jobs import flush
 FLUSH_BYTES = 16 * 1024 * 1024
 CACHED_BYTES = 256 * 1024 * 1024
 """A larger file leaves the page cache once it is on the disk. So it pushes out nothing else, and fills the same few
-pages again and again: fresh ones cost more than its SHA-256. Direct I/O saves as much, but waits for each block."""
+pages again and again: fresh ones cost more than its SHA-256. Direct I/O saves more CPU time, but little waiting."""
 
 
 class Behind:
