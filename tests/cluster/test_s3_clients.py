@@ -315,7 +315,8 @@ one.create_dir("arrow")
 pyarrow.dataset.write_dataset(table, "arrow/set", filesystem=one, format="parquet", partitioning=["part"])
 found = pyarrow.dataset.dataset("arrow/set", filesystem=two, format="parquet", partitioning=["part"])
 assert found.count_rows() == 700_000
-assert found.to_table(filter=pyarrow.dataset.field("part") == 3)["value"].to_pylist()[:2] == [3, 10]
+values = found.to_table(filter=pyarrow.dataset.field("part") == 3)["value"].to_pylist()
+assert sorted(values) == list(range(3, 700_000, 7))  # its threads write the rows in any order
 two.copy_file("arrow/set/3/part-0.parquet", "arrow/copy")
 with three.open_output_stream("arrow/large") as file:
     for _ in range(30):
