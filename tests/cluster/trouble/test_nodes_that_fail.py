@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import fcntl
 import os
 import random
 import re
@@ -42,6 +43,15 @@ def written(node: Node) -> int:
     assert node.process is not None
     lines = Path(f"/proc/{node.process.pid}/io").read_text().splitlines()
     return int(next(line for line in lines if line.startswith("wchar:")).split()[1])
+
+
+def is_locked(path: Path) -> bool:
+    with path.open("rb") as file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+    return False
 
 
 def three(folder: Path, **options: str) -> Cluster:
@@ -161,19 +171,29 @@ def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path
     path = make_file(tmp_path / "f", HALFWAY)
     target = tmp_path / "back"
     with three(tmp_path) as cluster:
-        a, b, _ = cluster
-        a.cli("store", str(path))
+        a, b, c = cluster
+        cid = a.json("store", str(path))[0]["cid"]
+        b.cli("stat", cid)  # now it has the branch
+        for node in (a, c):
+            node.signal(signal.SIGSTOP)  # the get comes as far as node-b's own leaves take it, and cannot end
         at_first = written(b)
-        process = subprocess.Popen([sys.executable, str(CLI), f"--node={b.control}", "get", "f", "-o", str(target)])
-        wait_until(lambda: written(b) > at_first + 10 * MIB, 60, "it fetches")
+        process = subprocess.Popen([sys.executable, str(CLI), f"--node={b.control}", "get", cid, "-o", str(target)])
+        wait_until(lambda: written(b) >= at_first + MIB, 60, "it writes")
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 130
         assert not target.exists()
-        before = b.metric("p2pfs_blocks_fetched_total")
-        absent = sum("node-b" not in row.get("holders", "node-b") for row in b.json("explain", "f"))
-        b.cli("get", "f", "-o", str(target))
+        (part,) = tmp_path.glob(".back.*.p2pfs-part")
+        wait_until(lambda: not is_locked(part), 60, "the node lets go of it")
+        for node in (a, c):
+            node.signal(signal.SIGCONT)
+        cluster.wait_alive()
+        with part.open("rb") as came, path.open("rb") as whole:
+            lacking = sum(came.read(MIB) != whole.read(MIB) for _ in range(HALFWAY // MIB))
+        assert 0 < lacking < HALFWAY // MIB
+        before = b.metric("p2pfs_blocks_read_total")
+        b.cli("get", cid, "-o", str(target))
         assert target.read_bytes() == path.read_bytes()
-        assert b.metric("p2pfs_blocks_fetched_total") - before < absent, "it went on where it was"
+        assert b.metric("p2pfs_blocks_read_total") - before == lacking, "it went on where it was"
 
 
 def test_an_interrupted_store_is_invisible_and_continues(tmp_path: Path) -> None:
