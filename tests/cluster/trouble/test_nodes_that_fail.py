@@ -135,17 +135,28 @@ def test_a_store_goes_on_when_an_owner_dies_and_the_next_rank_takes_over(tmp_pat
         assert (tmp_path / "back").read_bytes() == path.read_bytes()
 
 
+def get_halfway(cluster: Cluster, path: Path, target: Path) -> subprocess.Popen[bytes]:
+    """A get at node-b that has written some of that node's own leaves, and cannot end: the others are paused."""
+    a, b, c = cluster
+    cid = a.json("store", str(path))[0]["cid"]
+    b.cli("stat", cid)  # now it has the branch
+    for node in (a, c):
+        node.signal(signal.SIGSTOP)
+    before = written(b)
+    process = subprocess.Popen([sys.executable, str(CLI), f"--node={b.control}", "get", cid, "-o", str(target)])
+    wait_until(lambda: written(b) >= before + MIB, 60, "it writes")
+    return process
+
+
 def test_a_get_goes_on_when_a_holder_dies_and_nothing_partial_is_seen(tmp_path: Path) -> None:
     path = make_file(tmp_path / "f", HALFWAY)
     target = tmp_path / "back"
     with three(tmp_path) as cluster:
-        a, b, c = cluster
-        a.cli("store", str(path))
-        before = written(b)
-        process = subprocess.Popen([sys.executable, str(CLI), f"--node={b.control}", "get", "f", "-o", str(target)])
-        wait_until(lambda: written(b) > before + 5 * MIB, 60, "it fetches")
+        a, _, c = cluster
+        process = get_halfway(cluster, path, target)
+        assert not target.exists()
+        a.signal(signal.SIGCONT)
         c.kill()
-        assert not target.exists() or process.wait(60) == 0
         assert process.wait(60) == 0
         assert target.read_bytes() == path.read_bytes()
 
@@ -172,13 +183,7 @@ def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path
     target = tmp_path / "back"
     with three(tmp_path) as cluster:
         a, b, c = cluster
-        cid = a.json("store", str(path))[0]["cid"]
-        b.cli("stat", cid)  # now it has the branch
-        for node in (a, c):
-            node.signal(signal.SIGSTOP)  # the get comes as far as node-b's own leaves take it, and cannot end
-        at_first = written(b)
-        process = subprocess.Popen([sys.executable, str(CLI), f"--node={b.control}", "get", cid, "-o", str(target)])
-        wait_until(lambda: written(b) >= at_first + MIB, 60, "it writes")
+        process = get_halfway(cluster, path, target)
         process.send_signal(signal.SIGINT)
         assert process.wait(60) == 130
         assert not target.exists()
@@ -191,7 +196,7 @@ def test_an_interrupted_get_leaves_nothing_under_the_name_and_continues(tmp_path
             lacking = sum(came.read(MIB) != whole.read(MIB) for _ in range(HALFWAY // MIB))
         assert 0 < lacking < HALFWAY // MIB
         before = b.metric("p2pfs_blocks_read_total")
-        b.cli("get", cid, "-o", str(target))
+        b.cli("get", "f", "-o", str(target))
         assert target.read_bytes() == path.read_bytes()
         assert b.metric("p2pfs_blocks_read_total") - before == lacking, "it went on where it was"
 
