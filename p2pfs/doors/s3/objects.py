@@ -1,4 +1,4 @@
-"""Objects: PUT, GET, HEAD and DELETE."""
+"""PutObject, GetObject and HeadObject."""
 
 from __future__ import annotations
 
@@ -8,12 +8,8 @@ from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import parse_qsl
 
-from werkzeug.http import parse_range_header
-
-from p2pfs import errors
 from p2pfs.core.cid import CID
 from p2pfs.core.ledger import Place
-from p2pfs.core.rights import Right
 from p2pfs.core.wire import MAX_SMALL
 from p2pfs.doors.api.uploads import Upload
 from p2pfs.doors.node import Pieces
@@ -22,8 +18,9 @@ from p2pfs.doors.s3 import access, acls, locking, rows, sealing
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.bodies import Payload, kept_encoding
 from p2pfs.doors.s3.checksums import ALGORITHMS, encode
-from p2pfs.doors.s3.conditions import Wanted, check_read, write_check
-from p2pfs.doors.s3.documents import document, read_delete
+from p2pfs.doors.s3.conditions import check_read, write_check
+from p2pfs.doors.s3.documents import document
+from p2pfs.doors.s3.ranges import select_range
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.rows import Object
@@ -165,7 +162,7 @@ def get(asked: Asked) -> Response:
     }
     if found.tags:
         headers["x-amz-tagging-count"] = str(len(found.tags))
-    start, stop, status = _range(asked, found, headers)
+    start, stop, status = select_range(asked, found, headers)
     if asked.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
         if "partNumber" in query:
             headers |= checksum_headers(found.sums_of_part(int(query["partNumber"])))
@@ -186,35 +183,6 @@ def reader(asked: Asked, found: Object, key: CustomerKey | None) -> Read:
     return functools.partial(sealing.read, asked.node, found, key)
 
 
-def _range(asked: Asked, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
-    """First byte, the one after the last, and the status."""
-    if "partNumber" in asked.query:
-        return _part(asked.query["partNumber"], found, headers)
-    wanted = parse_range_header(asked.headers.get("range"))
-    if wanted is None or len(wanted.ranges) != 1 or wanted.units != "bytes":
-        return 0, found.length, 200
-    part = wanted.range_for_length(found.length)
-    if part is None:
-        raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{found.length}"},
-                      ActualObjectSize=str(found.length), RangeRequested=asked.headers["range"])
-    headers["Content-Range"] = f"bytes {part[0]}-{part[1] - 1}/{found.length}"
-    return *part, 206
-
-
-def _part(text: str, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
-    sizes = found.part_sizes or [found.length]
-    if not text.isdigit() or not 1 <= int(text) <= len(sizes):
-        raise S3Error("InvalidPartNumber")
-    start = sum(sizes[: int(text) - 1])
-    stop = start + sizes[int(text) - 1]
-    if found.part_sizes:
-        headers["x-amz-mp-parts-count"] = str(len(sizes))
-    if not found.length:
-        return 0, 0, 200
-    headers["Content-Range"] = f"bytes {start}-{stop - 1}/{found.length}"
-    return start, stop, 206
-
-
 def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
     """The checksum that came with an object, or with a part of it, and of what it is."""
     headers = {ALGORITHMS[name].header: value for name, value in sums.items() if name in ALGORITHMS}
@@ -224,60 +192,6 @@ def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
 def version_header(found: Object) -> dict[str, str]:
     """For buckets that keep versions."""
     return {} if found.is_null else {"x-amz-version-id": found.version_id}
-
-
-# --- removing ----------------------------------------------------------------------------------------
-
-def delete(asked: Asked) -> Response:
-    """DeleteObject."""
-    names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
-    wanted = Wanted(*(asked.headers.get(name, "") for name in names))
-    mark, is_mark = remove(asked, asked.key, asked.query.get("versionId", ""), wanted)
-    headers = {} if mark is None else version_header(mark)
-    if is_mark:
-        headers["x-amz-delete-marker"] = "true"
-    return Response(status=204, headers=headers)
-
-
-def remove(asked: Asked, key: str, version_id: str, wanted: Wanted) -> tuple[Object | None, bool]:
-    """Remove a key or one version; the version or mark that this is about, and whether it is a mark."""
-    shelves = asked.shelves
-    if version_id:
-        gone = shelves.delete_version(asked.bucket, key, version_id, wanted, ends_governance(asked))
-        return gone, gone is not None and not gone.cid
-    mark = shelves.delete(asked.bucket, key, wanted)
-    return mark, mark is not None
-
-
-def ends_governance(asked: Asked) -> bool:
-    """Does the client want to end locks before their time, as far as it may?"""
-    return asked.headers.get(locking.BYPASS, "").lower() == "true" and asked.may(Right.ADMINISTER)
-
-
-def delete_many(asked: Asked) -> Response:
-    """DeleteObjects: each on its own."""
-    access.need_some(asked, Right.STORE)
-    deletion = read_delete(asked.document())
-    told: list[tuple[str, Any]] = []
-    for doomed in deletion.objects:
-        wanted = Wanted(doomed.etag, doomed.size, doomed.last_modified)
-        try:
-            access.need(asked, Right.STORE, "DeleteObject", asked.bucket, doomed.key, doomed.version_id)
-            mark, is_mark = remove(asked, doomed.key, doomed.version_id, wanted)
-        except S3Error as error:
-            told.append(("Error", [("Key", doomed.key), ("VersionId", doomed.version_id or None),
-                                   ("Code", error.code), ("Message", error.message)]))
-            continue
-        except errors.P2pfsError as error:
-            told.append(("Error", [("Key", doomed.key), ("Code", "InternalError"), ("Message", str(error))]))
-            continue
-        if not deletion.is_quiet:
-            told.append(("Deleted", [
-                ("Key", doomed.key), ("VersionId", doomed.version_id or None),
-                ("DeleteMarker", True if is_mark else None),
-                ("DeleteMarkerVersionId", mark.version_id if is_mark and mark is not None else None),
-            ]))
-    return answer("DeleteResult", told)
 
 
 # --- answers -----------------------------------------------------------------------------------------

@@ -7,7 +7,8 @@ from typing import Any
 from p2pfs.core import locks
 from p2pfs.doors.s3 import locking
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.objects import answer, ends_governance
+from p2pfs.doors.s3.deletion import ends_governance
+from p2pfs.doors.s3.objects import answer
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.rows import Object

@@ -106,6 +106,8 @@ class Object:
     """What keeps this version from being removed (`core/locks.py`)."""
     seal: dict[str, Any] = field(default_factory=dict)
     """Of content that is encrypted with the client's key: by what it is known again, and how long it was (`size`)."""
+    storage: str = ""
+    """The storage class that the client named; empty: STANDARD. It is a label, and does not affect placement."""
 
     def but(self, **other: Any) -> Object:
         """The same with other values, as `dataclasses.replace` has it, in a fifth of the time."""
@@ -122,6 +124,11 @@ class Object:
     def version_id(self) -> str:
         """As clients know it."""
         return NULL if self.is_null else f"{self.id:016x}"
+
+    @property
+    def storage_class(self) -> str:
+        """As responses name it."""
+        return self.storage or "STANDARD"
 
     @property
     def part_sizes(self) -> list[int]:

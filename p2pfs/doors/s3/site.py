@@ -16,6 +16,7 @@ from p2pfs.doors.s3 import (
     attributes,
     copying,
     cors,
+    deletion,
     documents,
     lifecycle,
     listings,
@@ -85,7 +86,7 @@ OPERATIONS = (
               retention.configuration),
     Operation("bucket", "GET", ("versions",), READ, "ListBucketVersions", versions.listing),
     Operation("bucket", "GET", ("uploads",), READ, "ListBucketMultipartUploads", uploads.listing),
-    Operation("bucket", "POST", ("delete",), NOTHING, "", objects.delete_many),
+    Operation("bucket", "POST", ("delete",), NOTHING, "", deletion.delete_many),
     Operation("bucket", "POST", (), NOTHING, "", posting.post),
     Operation("bucket", "GET", (), READ, "ListBucket", listings.objects),
     Operation("bucket", "HEAD", (), READ, "ListBucket", settings.head),
@@ -109,7 +110,7 @@ OPERATIONS = (
     Operation("object", "DELETE", ("uploadId",), STORE, "AbortMultipartUpload", multipart.abort),
     Operation("object", "GET HEAD", (), READ, "GetObject", objects.get),
     Operation("object", "PUT", (), STORE, "PutObject", copying.put),
-    Operation("object", "DELETE", (), STORE, "DeleteObject", objects.delete),
+    Operation("object", "DELETE", (), STORE, "DeleteObject", deletion.delete),
     Operation("object", "OPTIONS", (), NOTHING, "", cors.preflight),
 )
 _BY_METHOD = {
