@@ -4,8 +4,10 @@ who have no key; and a policy may forbid what a role allows.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from p2pfs.core.rights import Right
-from p2pfs.doors.s3 import acls, policies
+from p2pfs.doors.s3 import acls, locking, policies
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Bucket, Object
@@ -47,6 +49,100 @@ def need(asked: Asked, right: Right, action: str, bucket: str, key: str = "", ve
         asked, asked.shelves.bucket(bucket), action, key, version_id
     ):
         raise lacking
+
+
+def authorize_inputs(asked: Asked, action: str) -> None:
+    """Check the permissions that a request needs in addition to that of its operation, `action`. Raises S3Error.
+
+    An input without effect, such as a private ACL, needs none.
+    """
+    headers = asked.headers
+    if action == "PutObject":
+        if acls.of_headers(headers):
+            _need_for_upload(asked, "PutObjectAcl")
+        if headers.get("x-amz-tagging"):
+            _need_for_upload(asked, "PutObjectTagging")
+        if locking.MODE in headers or locking.UNTIL in headers:
+            need(asked, Right.STORE, "PutObjectRetention", asked.bucket, asked.key)
+        if headers.get(locking.HOLD, "OFF") != "OFF":
+            need(asked, Right.STORE, "PutObjectLegalHold", asked.bucket, asked.key)
+    elif action == "GetObjectAttributes":
+        need(asked, Right.READ, "GetObject", asked.bucket, asked.key, asked.query.get("versionId", ""))
+    elif action == "CreateBucket":
+        if acls.of_headers(headers):
+            need(asked, Right.ADMINISTER, "PutBucketAcl", asked.bucket)
+        if "x-amz-object-ownership" in headers:
+            need(asked, Right.STORE, "PutBucketOwnershipControls", asked.bucket)
+        if headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true":
+            need(asked, Right.STORE, "PutBucketObjectLockConfiguration", asked.bucket)
+            need(asked, Right.STORE, "PutBucketVersioning", asked.bucket)
+    elif action == "DeleteBucket":
+        _authorize_loss_of_settings(asked, asked.shelves.bucket(asked.bucket))
+
+
+def authorize_copied_tags(asked: Asked, bucket: str, source: Object, version_id: str) -> None:
+    """For a copy that keeps the tags of `source` in `bucket`; `version_id` as the request names it. Raises S3Error."""
+    if source.tags:
+        need(asked, Right.READ, "GetObjectTagging", bucket, source.key, version_id)
+        _need_for_upload(asked, "PutObjectTagging")
+
+
+def may_bypass_governance(asked: Asked, key: str, version_id: str) -> bool:
+    """Does the request ask to override a GOVERNANCE retention of this version, and is that permitted?"""
+    return asked.headers.get(locking.BYPASS, "").lower() == "true" and _may(
+        asked, Right.ADMINISTER, "BypassGovernanceRetention", key, version_id
+    )
+
+
+def redact(asked: Asked, found: Object) -> Object:
+    """The object without the tags, retention and legal hold that the caller of GetObject may not read."""
+    if not found.tags and not found.lock:
+        return found
+
+    def may(action: str) -> bool:
+        return _may(asked, Right.READ, action, asked.key, asked.query.get("versionId", ""))
+
+    return found.but(tags=found.tags if found.tags and may("GetObjectTagging") else {}, lock={
+        name: value for name, value in found.lock.items()
+        if may("GetObjectLegalHold" if name == "hold" else "GetObjectRetention")
+    })
+
+
+def _may(asked: Asked, right: Right, action: str, key: str, version_id: str) -> bool:
+    try:
+        need(asked, right, action, asked.bucket, key, version_id)
+    except S3Error as error:
+        if error.code != "AccessDenied":
+            raise
+        return False
+    return True
+
+
+def _need_for_upload(asked: Asked, action: str) -> None:
+    """WRITE in a bucket's ACL covers the tags and the ACL of an upload, as at Amazon, where the writer owns it."""
+    if asked.lack(Right.STORE, asked.bucket) is not None:
+        bucket = asked.shelves.bucket(asked.bucket)
+        if not bucket.block.get("IgnorePublicAcls") and _allows(asked, bucket, "WRITE") and (
+            _decide(asked, bucket.policy, action, bucket.name, asked.key, "") is not False
+        ):
+            return
+    need(asked, Right.STORE, action, asked.bucket, asked.key)
+
+
+def _authorize_loss_of_settings(asked: Asked, bucket: Bucket) -> None:
+    """Deleting a bucket removes its settings, so the caller must be allowed to remove them."""
+    is_admin = asked.lack(Right.ADMINISTER, bucket.name) is None
+    if bucket.quota and (not is_admin or asked.only_bucket):
+        raise S3Error("AccessDenied", "Deleting a bucket with a quota takes an admin key for all buckets")
+    if is_admin:
+        return
+    plain = Bucket(bucket.name, bucket.seq, bucket.at)
+    if not asked.only_bucket:  # what such a key can have chosen itself, in CreateBucket
+        plain = replace(plain, ownership=bucket.ownership)
+        if bucket.lock == {"is_on": True}:
+            plain = replace(plain, lock=bucket.lock, versioning=bucket.versioning)
+    if settings := [name for name, value in vars(bucket).items() if value != getattr(plain, name)]:
+        raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) takes the role admin")
 
 
 def need_some(asked: Asked, right: Right) -> None:
