@@ -17,7 +17,7 @@ KEY = signing.SigningKey(b"key", "20260102T030405Z", "20260102/p2pfs/s3/aws4_req
 READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Delete": documents.read_delete,
     b"<Complete": documents.read_complete,
-    b"<Create": documents.read_location,
+    b"<Create": documents.read_bucket_configuration,
     b"<Versioning": documents.read_versioning,
     b"<Tagging": documents.read_tagging,
     b"<Lifecycle": lifecycle.read_rules,

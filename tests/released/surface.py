@@ -25,7 +25,7 @@ from p2pfs.core import wire
 from p2pfs.core.cid import CID
 from p2pfs.doors import site
 from p2pfs.doors.api.routes import ROUTES
-from p2pfs.doors.s3.site import OPERATIONS
+from p2pfs.doors.s3.operations import OPERATIONS
 
 RECORDED = Path(__file__).with_name("surface.txt")
 
@@ -56,10 +56,11 @@ def routes() -> Iterator[str]:
         yield f"{name} = {route.status} for {route.needs.name}"
         if route.parameters:
             yield f"{name} : {' '.join(parameter.name for parameter in route.parameters)}"
+    subresources: dict[str, dict[str, None]] = {}
     for operation in OPERATIONS:
-        for method in operation.methods.split():
-            name = f"s3 {method} {operation.about} for {operation.needs.name or 'anybody'}"
-            yield f"{name} : {' '.join(operation.query or ['-'])}"
+        name = f"s3 {operation.method} {operation.target} for {operation.needs.name or 'anybody'}"
+        subresources.setdefault(name, {})[operation.subresource or "-"] = None
+    yield from (f"{name} : {' '.join(found)}" for name, found in subresources.items())
 
 
 def python() -> Iterator[str]:

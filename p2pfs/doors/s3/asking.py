@@ -6,7 +6,6 @@ import functools
 import os
 from datetime import UTC, datetime
 from typing import Any
-from urllib.parse import parse_qsl
 
 from werkzeug.wrappers import Request
 
@@ -14,8 +13,10 @@ from p2pfs import errors
 from p2pfs.core.rights import ROLES, Right
 from p2pfs.doors.incoming import Body
 from p2pfs.doors.node import Node
+from p2pfs.doors.s3 import inputs
 from p2pfs.doors.s3.bodies import Payload
 from p2pfs.doors.s3.documents import MAX_BYTES
+from p2pfs.doors.s3.forms import Form
 from p2pfs.doors.s3.naming import Address, locate
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.shelves import Shelves
@@ -25,6 +26,9 @@ from p2pfs.doors.shelf import Shelf
 
 MOST_SIGNERS = 1024
 NOTHING = Right(0)
+ENTITY_HEADERS = ("content-", "cache-control", "expires")
+"""In a form's request these describe the form, and not the file in it."""
+FORM_HEADERS = (*ENTITY_HEADERS, "x-amz-", "if-")
 
 
 class Signers:
@@ -65,9 +69,27 @@ class Asked:
         """Names the request in answers and in the log."""
         self._signers = signers
         self._domains = domains
-        self.headers: dict[str, str] = environ[FIELDS]
         self.path, _, self.raw_query = environ["RAW_URI"].partition("?")
-        self.query = dict(parse_qsl(self.raw_query, keep_blank_values=True, errors="replace")) if self.raw_query else {}
+        self.headers: dict[str, str] = environ[FIELDS]
+        """By their names in lower case. `read_query` and `adopt_form` add the inputs that came in another way."""
+        self.query: dict[str, str] = {}
+        self.form: Form | None = None
+        self._document: bytes | None = None
+
+    def read_query(self) -> None:
+        """Split the query into parameters and headers. Raises S3Error."""
+        if self.raw_query:
+            self.query, self.headers = inputs.from_query(self.method, self.raw_query, self.headers)
+
+    def adopt_form(self, form: Form, key: str) -> None:
+        """Take the key and the object's headers from a form, as if this were a PutObject. Raises S3Error."""
+        fields = inputs.from_form(form.fields)
+        # Other fields are the page's own: they must not pass for Referer or Origin.
+        headers = {name: value for name, value in fields.items() if name.startswith(FORM_HEADERS)}
+        transport = {name: value for name, value in self.headers.items() if not name.startswith(ENTITY_HEADERS)}
+        self.headers = inputs.add(transport, headers.items())
+        self.address = self.address._replace(key=key)
+        self.form = form
 
     @property
     def request(self) -> Request:
@@ -90,21 +112,25 @@ class Asked:
         return self.address.key
 
     @functools.cached_property
-    def _signed(self) -> tuple[dict[str, Any], SigningKey | None]:
+    def claim(self) -> Claim | None:
+        """The signature in the header or the URL, not verified yet; None: there is none. Raises S3Error."""
         host_bucket = self.address.bucket if self.address.is_by_host else ""
-        claim = read_claim(
-            self.method, self.path, self.raw_query, self.headers, datetime.now(UTC), host_bucket=host_bucket
+        return read_claim(
+            self.method, self.path, self.raw_query, self._environ[FIELDS], datetime.now(UTC), host_bucket=host_bucket
         )
-        if claim is None:
+
+    @functools.cached_property
+    def _signed(self) -> tuple[dict[str, Any], SigningKey | None]:
+        if self.claim is None:
             return NOBODY, None
-        signer = self._signers.find(claim.access_key)
-        return signer, claim.check(signer["secret_key"])
+        signer = self._signers.find(self.claim.access_key)
+        return signer, self.claim.check(signer["secret_key"])
 
     def sign(self, claim: Claim) -> None:
         """Take who signed the form in the body for who asks. Raises S3Error SignatureDoesNotMatch."""
         signer = self._signers.find(claim.access_key)
         claim.verify(signer["secret_key"])
-        self._signed = signer, None
+        self.claim, self._signed = claim, (signer, None)
 
     @property
     def whose(self) -> str:
@@ -138,6 +164,11 @@ class Asked:
 
     def document(self, without: str = "\0") -> bytes:
         """The body, where it is a short document; headers that begin so are of something else. Raises S3Error."""
+        if self._document is None:  # a policy's condition may have read it before the handler does
+            self._document = self._read_document(without)
+        return self._document
+
+    def _read_document(self, without: str) -> bytes:
         headers = {name: value for name, value in self.headers.items() if not name.startswith(without)}
         payload, pieces, size = Payload(self.body, headers, self._signed[1]), [], 0
         while piece := payload.read(64 * 1024):

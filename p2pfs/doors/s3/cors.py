@@ -21,6 +21,7 @@ MOST_RULES = 100
 ORIGIN, METHOD, HEADERS = "origin", "access-control-request-method", "access-control-request-headers"
 LISTS = {"methods": "AllowedMethod", "origins": "AllowedOrigin", "headers": "AllowedHeader", "exposed": "ExposeHeader"}
 """What a rule has several of, and the elements that tell it."""
+_ELEMENTS = "CORSRule* CORSRule/ID CORSRule/MaxAgeSeconds " + " ".join(f"CORSRule/{it}*" for it in LISTS.values())
 Rule = Mapping[str, Any]
 
 
@@ -86,7 +87,7 @@ def _fits(text: str, patterns: Iterable[str]) -> bool:
 
 def read_rules(body: bytes) -> list[dict[str, Any]]:
     """Of CORSConfiguration. Raises S3Error MalformedXML, InvalidRequest."""
-    found = read(body, "CORSConfiguration").findall("CORSRule")
+    found = list(read(body, "CORSConfiguration", _ELEMENTS))
     if not 0 < len(found) <= MOST_RULES:
         raise S3Error("MalformedXML", f"{len(found)} rules: there are 1 to {MOST_RULES}")
     rules = []

@@ -20,6 +20,7 @@ MAX_BYTES = 4 * 1024 * 1024
 MAX_DEPTH = 12
 MOST_DELETED = 1000
 MOST_PARTS = 10_000
+MAX_BUCKET_TAGS = 50
 _NUMBER = re.compile("[0-9]{1,18}")
 _CHECKSUMS = {row.element: name for name, row in ALGORITHMS.items()}
 
@@ -119,11 +120,12 @@ class ChosenPart(NamedTuple):
 
 def read_delete(body: bytes) -> Deletion:
     """The objects of `POST ?delete`. All readers raise S3Error MalformedXML."""
-    root = read(body, "Delete")
+    root = read(body, "Delete", "Quiet Object* Object/Key Object/VersionId Object/ETag Object/Size "
+                                "Object/LastModifiedTime")
     objects = [_doomed(item) for item in root.findall("Object")]
     if not 0 < len(objects) <= MOST_DELETED:
         raise S3Error("MalformedXML", f"{len(objects)} objects: 1 to {MOST_DELETED} can be deleted at once")
-    return Deletion(objects, value_at(root, "Quiet").lower() == "true")
+    return Deletion(objects, flag_at(root, "Quiet"))
 
 
 def _doomed(item: Element) -> Doomed:
@@ -135,7 +137,8 @@ def _doomed(item: Element) -> Doomed:
 
 def read_complete(body: bytes) -> list[ChosenPart]:
     """The parts of CompleteMultipartUpload. Raises S3Error InvalidPartOrder, too."""
-    parts = [_part(item) for item in read(body, "CompleteMultipartUpload").findall("Part")]
+    elements = " ".join(f"Part/{name}" for name in ("PartNumber", "ETag", *_CHECKSUMS))
+    parts = [_part(item) for item in read(body, "CompleteMultipartUpload", f"Part* {elements}")]
     if not 0 < len(parts) <= MOST_PARTS:
         raise S3Error("MalformedXML", f"{len(parts)} parts: an object has 1 to {MOST_PARTS}")
     if any(one.number >= next_.number for one, next_ in pairwise(parts)):
@@ -148,14 +151,18 @@ def _part(item: Element) -> ChosenPart:
     return ChosenPart(number_at(item, "PartNumber"), unquoted(value_at(item, "ETag")), checksums)
 
 
-def read_location(body: bytes) -> str:
-    """The region of CreateBucketConfiguration, if one is named; no body is fine."""
-    return value_at(read(body, "CreateBucketConfiguration"), "LocationConstraint") if body else ""
+def read_bucket_configuration(body: bytes) -> dict[str, str]:
+    """The tags of CreateBucketConfiguration. Any LocationConstraint is accepted: a cluster is one region."""
+    root = read(body, "CreateBucketConfiguration", "LocationConstraint Tags Tags/Tag* Tags/Tag/Key Tags/Tag/Value")
+    return _tags(root.iterfind("Tags/Tag"), MAX_BUCKET_TAGS)
 
 
 def read_versioning(body: bytes) -> str:
     """The status of VersioningConfiguration: Enabled or Suspended."""
-    status = value_at(read(body, "VersioningConfiguration"), "Status")
+    root = read(body, "VersioningConfiguration", "Status MfaDelete MFADelete")
+    if {value_at(root, "MfaDelete"), value_at(root, "MFADelete")} - {"", "Disabled"}:
+        raise S3Error("NotImplemented", "MFA delete is not implemented; nothing was changed")
+    status = value_at(root, "Status")
     if status not in ("Enabled", "Suspended"):
         raise S3Error("MalformedXML", "Status is Enabled or Suspended")
     return status
@@ -163,13 +170,23 @@ def read_versioning(body: bytes) -> str:
 
 def read_tagging(body: bytes, most: int = 10) -> dict[str, str]:
     """The tags of Tagging; an object has up to 10, a bucket 50. Raises S3Error InvalidTag, too."""
-    found = read(body, "Tagging").iterfind("TagSet/Tag")
-    pairs = [(tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in found]
+    root = read(body, "Tagging", "TagSet TagSet/Tag* TagSet/Tag/Key TagSet/Tag/Value")
+    return _tags(root.iterfind("TagSet/Tag"), most)
+
+
+def _tags(elements: Iterable[Element], most: int) -> dict[str, str]:
+    return check_tags([(tag.findtext("Key", ""), tag.findtext("Value", "")) for tag in elements], most)
+
+
+def check_tags(pairs: list[tuple[str, str]], most: int) -> dict[str, str]:
+    """Tags by their keys. Raises S3Error InvalidTag."""
     tags = dict(pairs)
     if len(tags) < len(pairs) or len(tags) > most:
         raise S3Error("InvalidTag", f"There are up to {most} tags, each with a key of its own")
     if any(not 0 < len(key) <= 128 or len(value) > 256 for key, value in pairs):
         raise S3Error("InvalidTag", "The key of a tag has 1 to 128 characters, its value up to 256")
+    if any(_NO_XML.search(key + value) for key, value in pairs):
+        raise S3Error("InvalidTag", "A tag contains a character that XML cannot represent")
     return tags
 
 
@@ -191,10 +208,19 @@ def number_at(item: Element, path: str) -> int:
     return int(text)
 
 
-def read(body: bytes, name: str) -> Element:
+def flag_at(item: Element, path: str) -> bool:
+    """A boolean; False if the element is absent. Raises S3Error MalformedXML."""
+    text = value_at(item, path).lower()
+    if text not in ("", "true", "false", "1", "0"):
+        raise S3Error("MalformedXML", f"{path} must be true or false")
+    return text in ("true", "1")
+
+
+def read(body: bytes, name: str, elements: str | None = None) -> Element:
     """The root of a document, which must have this name; namespaces and attributes are left out.
 
-    Raises S3Error MalformedXML.
+    `elements` lists the paths of all elements that the caller reads, with `*` after those that may be repeated.
+    Raises S3Error MalformedXML, and NotImplemented for any other element.
     """
     if len(body) > MAX_BYTES:
         raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
@@ -227,4 +253,20 @@ def read(body: bytes, name: str) -> Element:
     root = builder.close()
     if root.tag != name:
         raise S3Error("MalformedXML", f"{name} is wanted, not {root.tag}")
+    if elements is not None:
+        _check_elements(root, frozenset(elements.split()), "")
     return root
+
+
+def _check_elements(parent: Element, known: frozenset[str], above: str) -> None:
+    seen = set()
+    for child in parent:
+        path = above + child.tag
+        if f"{path}*" not in known:
+            if path not in known:
+                raise S3Error("NotImplemented", f"The element {path} is not implemented; nothing was changed")
+            if path in seen:
+                raise S3Error("MalformedXML", f"The element {path} is given twice")
+            seen.add(path)
+        if len(child):
+            _check_elements(child, known, f"{path}/")

@@ -6,6 +6,7 @@ from werkzeug.exceptions import RequestEntityTooLarge
 from werkzeug.http import parse_options_header
 from werkzeug.sansio.multipart import Data, Epilogue, Event, Field, File, MultipartDecoder, NeedData
 
+from p2pfs.doors.s3 import inputs
 from p2pfs.doors.s3.bodies import Source
 from p2pfs.doors.s3.refusals import S3Error
 
@@ -59,7 +60,7 @@ class Form:
                     raise S3Error("MaxPostPreDataLengthExceededError")
                 pieces.append(event.data)
                 if not event.more_data:
-                    self.fields[name] = b"".join(pieces).decode(errors="replace")
+                    inputs.add(self.fields, [(name, _text(name, b"".join(pieces)))])
         if isinstance(event, File):
             self.filename = event.filename.replace("\\", "/").rpartition("/")[2]
 
@@ -70,3 +71,11 @@ class Form:
         except (ValueError, RequestEntityTooLarge) as error:
             raise S3Error("MalformedPOSTRequest", f"The body is no form with a file: {error}") from None
         return event
+
+
+def _text(name: str, value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeError:
+        raise S3Error("InvalidArgument", f'The field {name} is not UTF-8: give the form accept-charset="utf-8"',
+                      ArgumentName=name) from None

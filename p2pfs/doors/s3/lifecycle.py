@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any
 from xml.etree.ElementTree import Element
 
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.documents import number_at, read, value_at
+from p2pfs.doors.s3.documents import flag_at, number_at, read, value_at
 from p2pfs.doors.s3.objects import answer, iso
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
@@ -25,7 +24,7 @@ NUMBERS = {
 """What a rule may say in whole numbers, and where."""
 DATE, MARKS = "Expiration/Date", "Expiration/ExpiredObjectDeleteMarker"
 PREFIXES = ("Filter/Prefix", "Filter/And/Prefix", "Prefix")
-_KNOWN = frozenset((
+_ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
     "ID", "Status", "Filter", "Filter/And", *PREFIXES, DATE, MARKS, *NUMBERS.values(),
     *(path.partition("/")[0] for path in NUMBERS.values()),
 ))
@@ -48,7 +47,7 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
     """Of LifecycleConfiguration. Raises S3Error MalformedXML, InvalidArgument, and NotImplemented for what a rule says
     that we would not keep to: without its condition it would delete more than is meant.
     """
-    rules = [_rule(item) for item in read(body, "LifecycleConfiguration").findall("Rule")]
+    rules = [_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
     names = [rule["id"] for rule in rules if rule["id"]]
     if not 0 < len(rules) <= MOST_RULES:
         raise S3Error("MalformedXML", f"{len(rules)} rules: there are 1 to {MOST_RULES}")
@@ -58,8 +57,10 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
 
 
 def _rule(item: Element) -> dict[str, Any]:
-    if strange := set(_paths(item)) - _KNOWN:
-        raise S3Error("NotImplemented", f"Rules of a lifecycle have no {min(strange)}; nothing was changed")
+    if len({text for path in PREFIXES if (text := item.findtext(path))}) > 1:
+        raise S3Error("MalformedXML", "A rule has one Prefix")
+    if item.find(DATE) is not None and item.find(NUMBERS["expire_days"]) is not None:
+        raise S3Error("MalformedXML", "An Expiration has either Days or a Date")
     if value_at(item, "Status") not in ("Enabled", "Disabled"):
         raise S3Error("MalformedXML", "Status is Enabled or Disabled")
     rule: dict[str, Any] = {
@@ -73,7 +74,7 @@ def _rule(item: Element) -> dict[str, Any]:
                 raise S3Error("InvalidArgument", f"{path} must be 1 at least", ArgumentName=path)
     if item.find(DATE) is not None:
         rule["expire_at"] = _midnight(value_at(item, DATE))
-    if value_at(item, MARKS).lower() == "true":
+    if flag_at(item, MARKS):
         rule["expire_marks"] = True
     if item.find("Filter") is None:
         rule["is_older"] = True
@@ -88,13 +89,6 @@ def _midnight(text: str) -> int:
     except ValueError:
         pass
     raise S3Error("InvalidArgument", "'Date' must be at midnight GMT, as 2030-01-31T00:00:00Z", ArgumentName="Date")
-
-
-def _paths(item: Element, above: str = "") -> Iterator[str]:
-    """Of all elements within."""
-    for child in item:
-        yield above + child.tag
-        yield from _paths(child, f"{above}{child.tag}/")
 
 
 def _told(rule: dict[str, Any]) -> list[tuple[str, Any]]:

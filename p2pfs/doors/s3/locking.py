@@ -14,6 +14,8 @@ from p2pfs.doors.s3.rows import Bucket
 MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"
 BYPASS = "x-amz-bypass-governance-retention"
 MOST_DAYS = 100 * DAYS_OF_YEAR
+LAST_MS = 253_402_300_799_999
+"""The end of the year 9999. A date just before it is rounded up when it is read."""
 _HOLDS = {"ON": {"hold": True}, "OFF": {}}
 
 
@@ -52,7 +54,8 @@ def denied(text: str, confirmed_ms: int | None) -> S3Error:
 
 def read_configuration(body: bytes) -> dict[str, Any]:
     """Of a bucket: the default for new versions. Raises S3Error MalformedXML, InvalidRetentionPeriod."""
-    root = read(body, "ObjectLockConfiguration")
+    root = read(body, "ObjectLockConfiguration", "ObjectLockEnabled Rule Rule/DefaultRetention "
+                "Rule/DefaultRetention/Mode Rule/DefaultRetention/Days Rule/DefaultRetention/Years")
     if value_at(root, "ObjectLockEnabled") != "Enabled":
         raise S3Error("MalformedXML", "ObjectLockEnabled is Enabled")
     rule = root.find("Rule/DefaultRetention")
@@ -71,7 +74,7 @@ def read_configuration(body: bytes) -> dict[str, Any]:
 
 def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
     """Of a version; empty: none. Raises S3Error MalformedXML."""
-    root = read(body, "Retention")
+    root = read(body, "Retention", "Mode RetainUntilDate")
     if not len(root):
         return {}
     try:
@@ -82,7 +85,7 @@ def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
 
 def read_hold(body: bytes) -> dict[str, Any]:
     """Of a version; empty: none. Raises S3Error MalformedXML."""
-    status = value_at(read(body, "LegalHold"), "Status")
+    status = value_at(read(body, "LegalHold", "Status"), "Status")
     if status not in _HOLDS:
         raise S3Error("MalformedXML", "Status is ON or OFF")
     return _HOLDS[status]
@@ -95,8 +98,8 @@ def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
     try:
         time = datetime.fromisoformat(until)
         until_ms = int((time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
-    except OverflowError:
-        raise ValueError(f"There is no such date: {until}") from None
+    except (OverflowError, ValueError):
+        raise ValueError("The date of a retention is written like 2030-01-31T12:00:00Z") from None
     if until_ms <= now_ms:
         raise ValueError("The date of a retention must be in the future")
     return {"mode": mode, "until": until_ms}
@@ -104,4 +107,5 @@ def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
 
 def date(at_ms: int) -> str:
     """As documents and headers have it."""
-    return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    time = datetime.fromtimestamp(min(at_ms, LAST_MS) / 1000, UTC)
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")

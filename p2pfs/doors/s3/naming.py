@@ -10,6 +10,10 @@ from urllib.parse import unquote_to_bytes
 from p2pfs.doors.s3.refusals import S3Error
 
 MOST_KEY_BYTES = 1024
+VIRTUAL_HOST_HINT = (
+    "If the client puts the bucket into the host name, add the rest of that name to [s3] domains, "
+    "or set the client to path style (forcePathStyle)"
+)
 _LABEL = "[a-z0-9](?:[a-z0-9-]*[a-z0-9])?"
 _BUCKET = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")

@@ -19,7 +19,8 @@ from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.bodies import Payload, kept_encoding
 from p2pfs.doors.s3.checksums import ALGORITHMS, encode
 from p2pfs.doors.s3.conditions import check_read, write_check
-from p2pfs.doors.s3.documents import document
+from p2pfs.doors.s3.documents import check_tags, document
+from p2pfs.doors.s3.header_text import META, check_value, is_name
 from p2pfs.doors.s3.ranges import select_range
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
@@ -32,6 +33,12 @@ MOST_BYTES = 5 * 1024**4
 ENCRYPTION = "x-amz-server-side-encryption"
 ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
 """Keys of the server's, which there are none of."""
+STORAGE_CLASS = "x-amz-storage-class"
+STORAGE_CLASSES = frozenset((
+    "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
+    "DEEP_ARCHIVE", "OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP", "AWS_BACKUP_WARM",
+    "AWS_BACKUP_LOW_COST_WARM",
+))
 KEPT_HEADERS = {
     name.lower(): name for name in (
         "Content-Type", "Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control", "Expires",
@@ -106,23 +113,40 @@ def describe(asked: Asked, headers: Mapping[str, str]) -> Object:
     acl = acls.of_headers(headers)
     if acl:
         access.opening(asked, asked.shelves.bucket(asked.bucket), acl)
-    kept = {name: headers.get(key, "") for key, name in KEPT_HEADERS.items()}
+    kept = {name: check_value(name, headers.get(key, "")) for key, name in KEPT_HEADERS.items()}
     kept["Content-Encoding"] = kept_encoding(headers)
-    meta = {key.removeprefix("x-amz-meta-"): value for key, value in headers.items() if key.startswith("x-amz-meta-")}
-    if meta and sum(len(key) + len(value) for key, value in meta.items()) > MOST_META_BYTES:
+    return _BLANK.but(
+        headers={name: value for name, value in kept.items() if value}, meta=_metadata(headers), tags=_tags(headers),
+        lock=locking.of_headers(headers, asked.node.stamp_ms()), acl=acl, storage=_storage_class(headers),
+    )
+
+
+def _metadata(headers: Mapping[str, str]) -> dict[str, str]:
+    meta = {key.removeprefix(META): value for key, value in headers.items() if key.startswith(META)}
+    if sum(len(key) + len(value) for key, value in meta.items()) > MOST_META_BYTES:
         raise S3Error("MetadataTooLarge", MaxSizeAllowed=str(MOST_META_BYTES))
-    tagging = headers.get("x-amz-tagging")
-    tags = check_tags(dict(parse_qsl(tagging, keep_blank_values=True)), MOST_OBJECT_TAGS) if tagging else {}
-    lock = locking.of_headers(headers, asked.node.stamp_ms())
-    kept = {name: value for name, value in kept.items() if value}
-    return _BLANK.but(headers=kept, meta=meta, tags=tags, lock=lock, acl=acl)
+    for name in meta:
+        if not is_name(META + name):
+            raise S3Error("InvalidArgument", "The name of user metadata must be valid in an HTTP header",
+                          ArgumentName=META + name)
+    return meta
 
 
-def check_tags(tags: dict[str, str], most: int) -> dict[str, str]:
-    """The same tags. Raises S3Error InvalidTag."""
-    if len(tags) > most or any(len(key) > 128 or len(value) > 256 for key, value in tags.items()):
-        raise S3Error("InvalidTag", f"Up to {most} tags, with keys of 128 and values of 256 characters")
-    return tags
+def _tags(headers: Mapping[str, str]) -> dict[str, str]:
+    if not (text := headers.get("x-amz-tagging")):
+        return {}
+    try:
+        return check_tags(parse_qsl(text, keep_blank_values=True, errors="strict"), MOST_OBJECT_TAGS)
+    except UnicodeError:
+        raise S3Error("InvalidTag", "x-amz-tagging is URL-encoded UTF-8") from None
+
+
+def _storage_class(headers: Mapping[str, str]) -> str:
+    """Empty for STANDARD."""
+    name = headers.get(STORAGE_CLASS, "").upper()
+    if name and name not in STORAGE_CLASSES:
+        raise S3Error("InvalidStorageClass", StorageClassRequested=headers[STORAGE_CLASS])
+    return "" if name == "STANDARD" else name
 
 
 def refuse_encryption(headers: Mapping[str, str]) -> None:
@@ -149,17 +173,17 @@ def get(asked: Asked) -> Response:
         found, data = asked.shelves.object(asked.bucket, asked.key, version_id), None
     else:
         found, data = asked.shelves.read(asked.bucket, asked.key, asked.method == "GET")
-    if not found.cid:
-        raise S3Error("MethodNotAllowed", headers=found.mark_headers,
-                      Method=asked.method, ResourceType="DeleteMarker")
+    found = access.redact(asked, require_content(asked, found))
     key = read_key(asked.headers)
     check_key(found.seal, key)
     check_read(asked.headers, found)
     headers = {
         "Content-Type": "binary/octet-stream", **found.headers, **found.validators, "Accept-Ranges": "bytes",
         **version_header(found), **locking.to_headers(found.lock), **key_headers(key),
-        **{f"x-amz-meta-{name}": value for name, value in found.meta.items()},
+        **_metadata_headers(found.meta),
     }
+    if found.storage:
+        headers[STORAGE_CLASS] = found.storage
     if found.tags:
         headers["x-amz-tagging-count"] = str(len(found.tags))
     start, stop, status = select_range(asked, found, headers)
@@ -170,10 +194,25 @@ def get(asked: Asked) -> Response:
             headers |= checksum_headers(found.sums)
     for name, value in query.items():
         if name.startswith("response-") and name.removeprefix("response-") in KEPT_HEADERS:
-            headers[KEPT_HEADERS[name.removeprefix("response-")]] = value
+            headers[KEPT_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
     if data is not None and key is None:
         return Response(data[start:stop], status, headers)
     return Response(Content(reader(asked, found, key), start, stop - start), status, headers)
+
+
+def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
+    """Older versions stored names from forms that no header can have. As at Amazon, those are only counted."""
+    headers = {META + name: value for name, value in meta.items() if is_name(META + name)}
+    if len(headers) < len(meta):
+        headers["x-amz-missing-meta"] = str(len(meta) - len(headers))
+    return headers
+
+
+def require_content(asked: Asked, found: Object) -> Object:
+    """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
+    if not found.cid:
+        raise S3Error("MethodNotAllowed", headers=found.mark_headers, Method=asked.method, ResourceType="DeleteMarker")
+    return found
 
 
 def reader(asked: Asked, found: Object, key: CustomerKey | None) -> Read:

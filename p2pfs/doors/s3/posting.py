@@ -7,29 +7,33 @@ from __future__ import annotations
 
 import base64
 import json
+import string
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
-from urllib.parse import urlencode
+from urllib.parse import quote, urlencode
 
-from p2pfs.core.rights import Right
-from p2pfs.doors.s3 import access
+from p2pfs.doors.s3 import signing
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.bodies import Payload
-from p2pfs.doors.s3.documents import document, read_tagging
+from p2pfs.doors.s3.documents import document
 from p2pfs.doors.s3.forms import Form
+from p2pfs.doors.s3.header_text import check_value
 from p2pfs.doors.s3.naming import check_key
-from p2pfs.doors.s3.objects import KEPT_HEADERS, MOST_BYTES, MOST_OBJECT_TAGS, check_tags, describe, keep
+from p2pfs.doors.s3.objects import (
+    MOST_BYTES,
+    describe,
+    keep,
+    version_header,
+)
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
+from p2pfs.doors.s3.rows import Object
 from p2pfs.doors.s3.sealing import read_key
-from p2pfs.doors.s3.signing import read_form
 
 FREE = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
 """Fields that a policy need not name; nor those that begin with `x-ignore-`, and checksums."""
 CHECKSUM = "x-amz-checksum-"
-
-
 SIGNING = FREE - {"file"}
 """Without any of these nobody signed: then the bucket has to be open to everybody."""
 
@@ -41,30 +45,32 @@ class Limits(NamedTuple):
     most: int = MOST_BYTES
 
 
-def post(asked: Asked) -> Response:
-    """PostObject."""
+def read_form(asked: Asked) -> None:
+    """Read the fields before the file, verify their signature, and make them the request's inputs. Raises S3Error."""
     form = Form(asked.body, asked.headers.get("content-type", ""))
-    fields = form.fields
-    is_signed = not SIGNING.isdisjoint(fields)
-    if is_signed:
-        asked.sign(read_form(fields))
-    if not fields.get("key"):
+    if not SIGNING.isdisjoint(form.fields):
+        asked.sign(signing.read_form(form.fields))
+    key = form.fields.get("key", "").replace("${filename}", form.filename)
+    if not key:
         raise S3Error("InvalidArgument", "Bucket POST must contain a field named 'key'", ArgumentName="key")
-    key = check_key(fields["key"].replace("${filename}", form.filename))
-    access.need(asked, Right.STORE, "PutObject", asked.bucket, key)
-    limits = Limits()
-    if is_signed:
-        limits = check_policy(fields["policy"], {**fields, "bucket": asked.bucket, "key": key}, datetime.now(UTC))
-    headers = {name: value for name, value in fields.items() if name in KEPT_HEADERS or name.startswith("x-amz-")}
-    described = describe(asked, {**headers, "x-amz-acl": fields.get("acl", "private")})
-    tags = check_tags(read_tagging(fields["tagging"].encode()), MOST_OBJECT_TAGS) if "tagging" in fields else {}
-    shelves = asked.shelves
-    shelves.bucket(asked.bucket)
-    sums = {name: value for name, value in fields.items() if name.startswith(CHECKSUM)}
-    payload = Payload(_Limited(form, limits), sums, None, ("MD5",))
-    kept = keep(asked, payload, described.but(tags=tags), read_key(fields))
-    written = shelves.put(asked.bucket, kept.but(key=key, at=asked.node.stamp_ms()), lambda newest: None)
-    return _tell(asked, fields, key, written.validators["ETag"])
+    asked.adopt_form(form, check_key(key))
+
+
+def post(asked: Asked) -> Response:
+    """PostObject, after `read_form`."""
+    assert asked.form is not None
+    fields, limits = asked.form.fields, Limits()
+    if not SIGNING.isdisjoint(fields):
+        limits = check_policy(fields["policy"], {**fields, "bucket": asked.bucket, "key": asked.key}, datetime.now(UTC))
+    if fields.get("bucket", asked.bucket) != asked.bucket:
+        raise S3Error("InvalidArgument", "The form names another bucket than its URL", ArgumentName="bucket")
+    redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
+    described, key = describe(asked, asked.headers), read_key(asked.headers)
+    asked.shelves.bucket(asked.bucket)
+    sums = {name: value for name, value in asked.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
+    kept = keep(asked, Payload(_Limited(asked.form, limits), sums, None, ("MD5",)), described, key)
+    written = asked.shelves.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), lambda newest: None)
+    return _respond(asked, written, redirect, fields.get("success_action_status", ""))
 
 
 class _Limited:
@@ -92,8 +98,9 @@ def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> Limits:
         policy = json.loads(base64.b64decode(text, validate=True))
         expires = datetime.strptime(policy["expiration"].partition(".")[0].rstrip("Z"), "%Y-%m-%dT%H:%M:%S")
         conditions = [_condition(it) for it in policy["conditions"]]
-    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
-        raise S3Error("InvalidPolicyDocument", f"The policy cannot be read: {error}") from None
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+        raise S3Error("InvalidPolicyDocument", "The policy is JSON in base64, with an expiration such as "
+                      "2030-01-31T12:00:00Z and conditions: eq, starts-with, content-length-range") from None
     if now > expires.replace(tzinfo=UTC):
         raise S3Error("AccessDenied", "Invalid according to Policy: Policy expired.")
     limits, named = Limits(), set(FREE)
@@ -103,7 +110,9 @@ def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> Limits:
             continue
         named.add(name)
         found = fields.get(name, "")
-        if not (found.startswith(value) if kind == "starts-with" else found == value):
+        # Browsers use the last of several content types, so each has to match.
+        items = [it.strip() for it in found.split(",")] if name == "content-type" else [found]
+        if not (all(it.startswith(value) for it in items) if kind == "starts-with" else found == value):
             raise S3Error("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {name}")
     if extra := [name for name in fields if name not in named and not name.startswith(("x-ignore-", CHECKSUM))]:
         raise S3Error("AccessDenied", f"Invalid according to Policy: Extra input fields: {min(extra)}")
@@ -125,16 +134,15 @@ def _condition(it: Any) -> tuple[str, Any, Any]:
     return kind, name[1:].lower(), value
 
 
-def _tell(asked: Asked, fields: Mapping[str, str], key: str, etag: str) -> Response:
-    """What the form asks for."""
-    headers = {"ETag": etag}
-    if url := fields.get("success_action_redirect") or fields.get("redirect"):
-        query = urlencode({"bucket": asked.bucket, "key": key, "etag": etag})
-        return Response(status=303, headers={**headers, "Location": f"{url}{'&' if '?' in url else '?'}{query}"})
-    status = fields.get("success_action_status")
+def _respond(asked: Asked, written: Object, redirect: str, status: str) -> Response:
+    etag, location = written.validators["ETag"], f"{asked.request.base_url.rstrip('/')}/{quote(asked.key)}"
+    headers = {"ETag": etag, "Location": location, **version_header(written)}
+    if redirect:
+        url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")
+        query = urlencode({"bucket": asked.bucket, "key": asked.key, "etag": etag})
+        location = f"{url}{'&' if '?' in url else '?'}{query}{hash}{fragment}"
+        return Response(status=303, headers={**headers, "Location": location})
     if status == "201":
-        told = [
-            ("Location", f"{asked.request.base_url}/{key}"), ("Bucket", asked.bucket), ("Key", key), ("ETag", etag),
-        ]
-        return Response(document("PostResponse", told, namespace=""), 201, headers, content_type="application/xml")
+        result = [("Location", location), ("Bucket", asked.bucket), ("Key", asked.key), ("ETag", etag)]
+        return Response(document("PostResponse", result, namespace=""), 201, headers, content_type="application/xml")
     return Response(status=200 if status == "200" else 204, headers=headers)

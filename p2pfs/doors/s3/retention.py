@@ -6,9 +6,9 @@ from typing import Any
 
 from p2pfs.core import locks
 from p2pfs.doors.s3 import locking
+from p2pfs.doors.s3.access import may_bypass_governance
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.deletion import ends_governance
-from p2pfs.doors.s3.objects import answer
+from p2pfs.doors.s3.objects import answer, require_content
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.rows import Object
@@ -39,7 +39,8 @@ def retention(asked: Asked) -> Response:
         return answer("Retention", [
             ("Mode", found.lock["mode"]), ("RetainUntilDate", locking.date(found.lock["until"])),
         ])
-    now_ms, may_bypass = asked.node.confirmed_ms(), ends_governance(asked)
+    now_ms = asked.node.confirmed_ms()
+    may_bypass = may_bypass_governance(asked, asked.key, asked.query.get("versionId", ""))
     wanted = locking.read_retention(asked.document(), asked.node.stamp_ms())
 
     def change(it: Object) -> Object:
@@ -66,7 +67,7 @@ def legal_hold(asked: Asked) -> Response:
 def _lockable(asked: Asked) -> Object:
     """The version that is meant, where versions can be locked. Raises S3Error."""
     locking.check_bucket(asked.shelves.bucket(asked.bucket), {"hold": True})
-    return asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", ""))
+    return require_content(asked, asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
 
 
 def _only(lock: dict[str, Any], *names: str) -> dict[str, Any]:

@@ -5,12 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+from p2pfs.core.rights import Right
 from p2pfs.doors.s3 import acls
-from p2pfs.doors.s3.access import opening
+from p2pfs.doors.s3.access import need, opening
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.documents import read_tagging, read_versioning
-from p2pfs.doors.s3.naming import check_bucket
-from p2pfs.doors.s3.objects import MOST_OBJECT_TAGS, answer, check_tags
+from p2pfs.doors.s3.documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
+from p2pfs.doors.s3.naming import VIRTUAL_HOST_HINT, check_bucket
+from p2pfs.doors.s3.objects import MOST_OBJECT_TAGS, answer, require_content
 from p2pfs.doors.s3.permissions import OWNERSHIP, read_ownership
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
@@ -18,18 +19,56 @@ from p2pfs.doors.s3.rows import Bucket
 
 REGION = "p2pfs"
 """With this name boto3 signs URLs by version 4."""
-MOST_BUCKET_TAGS = 50
+LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"
 
 
 def make(asked: Asked) -> Response:
     """CreateBucket."""
+    tags = _initial_tags(asked)
     check_bucket(asked.bucket)
-    wanted = Bucket(asked.bucket, 0, asked.node.stamp_ms(), ownership=read_ownership(asked.headers.get(OWNERSHIP, "")))
+    if asked.headers.get(NAMESPACE, "global") != "global":
+        raise S3Error("NotImplemented", f"{NAMESPACE} can only be global", Header=NAMESPACE)
+    is_locked = asked.headers.get(LOCK_ENABLED, "false").lower()
+    if is_locked not in ("true", "false"):
+        raise S3Error("InvalidArgument", f"{LOCK_ENABLED} is true or false", ArgumentName=LOCK_ENABLED)
+    wanted = Bucket(
+        asked.bucket, 0, asked.node.stamp_ms(), tags=tags, ownership=read_ownership(asked.headers.get(OWNERSHIP, ""))
+    )
     wanted = replace(wanted, acl=opening(asked, wanted, acls.of_headers(asked.headers)))
-    if asked.headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true":
+    if is_locked == "true":
         wanted = replace(wanted, versioning="Enabled", lock={"is_on": True})
-    asked.shelves.make(wanted)
+    try:
+        asked.shelves.make(wanted)
+    except S3Error as error:
+        if error.code != "BucketAlreadyOwnedByYou" or not _is_repeated(asked, wanted):
+            raise
     return Response(status=200, headers={"Location": f"/{asked.bucket}"})
+
+
+def _initial_tags(asked: Asked) -> dict[str, str]:
+    """A body that is no configuration is usually an object, from a client that names the bucket in the host."""
+    try:
+        body = asked.document()
+        tags = read_bucket_configuration(body) if body.strip() else {}
+    except S3Error as error:
+        if error.code != "MalformedXML":
+            raise
+        raise S3Error(error.code, f"This path creates a bucket, but the body is no CreateBucketConfiguration. "
+                                  f"{VIRTUAL_HOST_HINT}") from None
+    if tags:
+        need(asked, Right.ADMINISTER, "PutBucketTagging", asked.bucket)
+    return tags
+
+
+def _is_repeated(asked: Asked, wanted: Bucket) -> bool:
+    """In us-east-1 Amazon answers 200 for one's own bucket. So do we, if the bucket has what the request asks for."""
+    if asked.claim is None or asked.claim.region != "us-east-1":
+        return False
+    found = asked.shelves.bucket(asked.bucket)
+    return (
+        found.acl == wanted.acl and bool(found.lock) >= bool(wanted.lock) and wanted.ownership in ("", found.ownership)
+        and wanted.tags in ({}, found.tags)
+    )
 
 
 def head(asked: Asked) -> Response:
@@ -72,9 +111,9 @@ def tagging(asked: Asked) -> Response:
             if not bucket.tags:
                 raise S3Error("NoSuchTagSet", BucketName=asked.bucket)
             return _tags(bucket.tags)
-        shelves.set(bucket, tags=_read_tags(asked, MOST_BUCKET_TAGS))
+        shelves.set(bucket, tags=_read_tags(asked, MAX_BUCKET_TAGS))
         return Response(status=204)
-    found = shelves.object(asked.bucket, asked.key, asked.query.get("versionId", ""))
+    found = require_content(asked, shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
     if asked.method == "GET":
         return _tags(found.tags)
     tags = _read_tags(asked, MOST_OBJECT_TAGS)
@@ -85,7 +124,7 @@ def tagging(asked: Asked) -> Response:
 def _read_tags(asked: Asked, most: int) -> dict[str, str]:
     if asked.method == "DELETE":
         return {}
-    return check_tags(read_tagging(asked.document()), most)
+    return read_tagging(asked.document(), most)
 
 
 def _tags(tags: dict[str, str]) -> Response:

@@ -33,13 +33,15 @@ _SECONDS = re.compile("[0-9]{1,11}")
 _UNESCAPED = re.compile("[A-Za-z0-9/_.~-]*")
 
 SUBRESOURCES = frozenset((
-    "accelerate", "acl", "analytics", "cors", "defaultObjectAcl", "delete", "inventory", "lifecycle", "location",
-    "logging", "metrics", "notification", "object-lock", "partNumber", "policy", "replication", "requestPayment",
+    "accelerate", "acl", "analytics", "attributes", "cors", "defaultObjectAcl", "delete", "encryption", "inventory",
+    "legal-hold", "lifecycle", "location", "logging", "metrics", "notification", "object-lock", "ownershipControls",
+    "partNumber", "policy", "policyStatus", "publicAccessBlock", "replication", "requestPayment",
     "response-cache-control", "response-content-disposition", "response-content-encoding", "response-content-language",
-    "response-content-type", "response-expires", "restore", "select", "select-type", "storageClass", "tagging",
-    "torrent", "uploadId", "uploads", "versionId", "versioning", "versions", "website",
+    "response-content-type", "response-expires", "restore", "retention", "select", "select-type", "storageClass",
+    "tagging", "torrent", "uploadId", "uploads", "versionId", "versioning", "versions", "website",
 ))
-"""The parameters that version 2 signs; it leaves out all others."""
+"""The parameters that version 2 signs. They include every one that selects an operation."""
+_JOINED_PARAMETER = re.compile(f"&(?:{'|'.join(SUBRESOURCES)})(?:[=&]|$)")
 
 
 class SigningKey(NamedTuple):
@@ -79,6 +81,11 @@ class Claim(NamedTuple):
     canonical_request: str
     """What the SHA-256 in `string_to_sign` is of; empty for version 2."""
     signature: str
+
+    @property
+    def region(self) -> str:
+        """The region that the client signed for; empty for version 2."""
+        return self.scope.split("/")[1] if self.scope else ""
 
     def check(self, secret: str) -> SigningKey | None:
         """Go on only if the signature is right. Raises S3Error SignatureDoesNotMatch.
@@ -149,12 +156,16 @@ def read_form(fields: Mapping[str, str]) -> Claim:
         access_key, signature = fields.get("awsaccesskeyid", ""), fields.get("signature", "")
         if not signature:
             raise S3Error("InvalidArgument", "A form with a policy has a signature, too", ArgumentName="signature")
-        return Claim(access_key, 2, False, None, "", policy, "", signature)
+        return Claim(access_key, 2, False, None, "", policy, "", _as_header(signature))
     if fields.get("x-amz-algorithm") != _V4:
         raise S3Error("InvalidArgument", f"x-amz-algorithm must be {_V4}", ArgumentName="x-amz-algorithm")
     time = _time_of_header(fields)
-    access_key, scope = _credential(fields.get("x-amz-credential", ""), time, "InvalidArgument")
-    return Claim(access_key, 4, False, None, scope, policy, "", fields["x-amz-signature"])
+    access_key, scope = _credential(_as_header(fields.get("x-amz-credential", "")), time, "InvalidArgument")
+    return Claim(access_key, 4, False, None, scope, policy, "", _as_header(fields["x-amz-signature"]))
+
+
+def _as_header(text: str) -> str:
+    return text.encode().decode("latin-1")
 
 
 class _Request(NamedTuple):
@@ -286,7 +297,7 @@ def _v2_in_header(request: _Request, text: str) -> Claim:
                       ArgumentName="Authorization", ArgumentValue=text)
     _check_skew(_time_of_header(request.headers), request.now)
     date = "" if "x-amz-date" in request.headers else request.headers.get("date", "")
-    return Claim(access_key, 2, False, None, "", _v2_text(request, request.headers, date), "", signature)
+    return Claim(access_key, 2, False, None, "", _v2_text(request, date), "", signature)
 
 
 def _v2_in_url(request: _Request) -> Claim:
@@ -298,13 +309,18 @@ def _v2_in_url(request: _Request) -> Claim:
         raise S3Error("AccessDenied", "Invalid date (should be seconds since epoch)")
     until = datetime.fromtimestamp(int(expires), UTC)
     _check_expiry(until, request.now)
-    given = {name.lower(): value for name, value in request.parameters} | dict(request.headers)  # boto3 moves some
-    return Claim(access_key, 2, True, until, "", _v2_text(request, given, expires), "", signature)
+    return Claim(access_key, 2, True, until, "", _v2_text(request, expires), "", signature)
 
 
-def _v2_text(request: _Request, headers: Mapping[str, str], date: str) -> str:
+def _v2_text(request: _Request, date: str) -> str:
+    headers = {name.lower(): value for name, value in request.parameters} | dict(request.headers)  # boto3 moves some
     amz = sorted((name, value.strip(" \t")) for name, value in headers.items() if name.startswith("x-amz-"))
     query = sorted((name, value) for name, value in request.parameters if name in SUBRESOURCES)
+    # Version 2 does not escape its separators: two signed inputs could be sent as one, which would remove the second.
+    lines = [headers.get("content-md5", ""), headers.get("content-type", ""), *(name + value for name, value in amz)]
+    if (any("\n" in line for line in lines) or any(":" in name for name, _ in amz)
+            or any(_JOINED_PARAMETER.search(value) for _, value in query)):
+        raise S3Error("AccessDenied", "This request is ambiguous in signature version 2: sign it with version 4")
     resource = (f"/{request.host_bucket}" if request.host_bucket else "") + request.path
     if resource.count("/") == 1 and resource != "/":
         resource += "/"  # a bucket alone is signed with a slash, and often sent without

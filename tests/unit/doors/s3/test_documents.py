@@ -68,9 +68,9 @@ def test_complete(etag: str) -> None:
 
 
 def test_settings() -> None:
-    assert documents.read_location(b"") == ""
-    assert documents.read_location(b"<CreateBucketConfiguration><LocationConstraint>p2pfs</LocationConstraint>"
-                                   b"</CreateBucketConfiguration>") == "p2pfs"
+    assert documents.read_bucket_configuration(
+        b"<CreateBucketConfiguration><LocationConstraint>p2pfs</LocationConstraint>"
+        b"<Tags><Tag><Key>a</Key><Value>b</Value></Tag></Tags></CreateBucketConfiguration>") == {"a": "b"}
     assert documents.read_versioning(b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
                                      ) == "Enabled"
     assert documents.read_tagging(b"<Tagging><TagSet><Tag><Key>a</Key><Value> 1 </Value></Tag><Tag><Key>b</Key></Tag>"
