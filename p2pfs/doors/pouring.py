@@ -38,6 +38,13 @@ def send(sock: socket.socket, data: bytes | bytearray | memoryview, is_begin: bo
         raise TimeoutError("the client takes nothing")
 
 
+def _await_room(sock: socket.socket) -> None:
+    poll = select.poll()  # select.select fails for descriptors from 1024 on
+    poll.register(sock, select.POLLOUT)
+    if not poll.poll(1000 * STALL_S):
+        raise TimeoutError("the client takes nothing")
+
+
 class Stretch(Iterator[bytes]):
     """Bytes of a file. They come here piece by piece, or whoever has them sends them to the client himself."""
 
@@ -71,8 +78,7 @@ class Content:
         """Send everything; its length. Raises OSError for a client that is gone, and P2pfsError."""
         begin, ask = self._at, FIRST_BYTES
         while self._at < self._end:
-            if not select.select([], [sock], [], STALL_S)[1]:
-                raise TimeoutError("the client takes nothing")
+            _await_room(sock)
             before = self._at
             with _turns:
                 is_done = self._turn(sock, min(ask, self._end - self._at))
@@ -131,8 +137,7 @@ class Pieces(Content):
     def _pour_made(self, sock: socket.socket, make: Made) -> int:
         sent, length = 0, -1
         while sent != length:
-            if not select.select([], [sock], [], STALL_S)[1]:
-                raise TimeoutError("the client takes nothing")
+            _await_room(sock)
             with _turns:
                 data = make()
                 if self._is_chunked and data:
