@@ -112,7 +112,7 @@ def test_ranges(door: Door) -> None:
 def test_folders(door: Door) -> None:
     root = door.tree.root.cid
     moved = door.get(door.path("ą", "ę"))
-    assert (moved.status, moved.headers["Location"]) == (301, f"/ipfs/{root}/%c4%85/%c4%99/")
+    assert (moved.status, moved.headers["Location"]) == (301, f"/ipfs/{root}/%C4%85/%C4%99/")
     found = door.get(door.path("ą", "ę") + "/")
     page, cid = found.body.decode(), door.tree.cid("ą", "ę")
     assert found.status == 200
@@ -233,12 +233,26 @@ def test_a_part_needs_its_own_blocks_alone_and_a_gap_ends_uncleanly(door: Door, 
     assert unpack(door.get(f"{path}?format=car&entity-bytes=0:1000").body) == [file.cid, pieces[0].cid]
     assert unpack(door.get(f"{path}?format=car&entity-bytes=2200:*").body) == [file.cid, pieces[2].cid]
     assert door.get(path + "?filename=x.bin", Range="bytes=2048-").body == pieces[2].data
+    for text, data in (("bytes=2048-", pieces[2].data), ("bytes=0-9", pieces[0].data[:10])):
+        untyped = door.get(path, Range=text)
+        assert (untyped.status, untyped.body, untyped.headers["Content-Type"]) == (206, data, None)
     for url in (f"{path}?filename=x.bin", f"{path}?format=car", f"{path}?format=tar"):
         with pytest.raises(OSError), socket.create_connection(urlsplit(door.url).netloc.split(":")) as connection:  # type: ignore[arg-type]  # noqa: PT011, PT012
             connection.settimeout(30)
             connection.sendall(f"GET /{url} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
             while connection.recv(65536):
                 pass
+
+
+def test_a_range_does_not_need_the_first_block(door: Door, tmp_path: Path) -> None:
+    pieces = [raw(bytes([number]) * 5000) for number in (7, 8)]
+    file = file_node([(piece.cid, 5000) for piece in pieces])
+    (tmp_path / "tail.car").write_bytes(pack(file.cid, (file, pieces[1])))
+    assert door.node.cli("import", str(tmp_path / "tail.car"), check=False).returncode == 3
+    found = door.get(f"ipfs/{file.cid}", Range="bytes=5000-")
+    assert (found.status, found.body) == (206, pieces[1].data)
+    several = door.get(f"ipfs/{file.cid}", Range="bytes=5000-5001,-2")
+    assert several.status == 206 and b"Content-Type" not in several.body
 
 
 def test_what_cannot_be_read_is_told_before_the_answer_begins(door: Door, tmp_path: Path) -> None:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from typing import NamedTuple
 from urllib.parse import quote
 
 from p2pfs import errors
 from p2pfs.core.cid import CID
-
-_NOT_ASCII = re.compile("%[89A-F][0-9A-F]")
 
 
 class Address(NamedTuple):
@@ -39,11 +36,6 @@ class Address(NamedTuple):
 def escaped(name: str) -> str:
     """A name inside a URL: all but letters, digits and -._~ as %XX, so that it is nothing but a name."""
     return quote(name.encode("utf-8", "surrogateescape"), safe="")
-
-
-def location(path: str) -> str:
-    """A path for the header `Location`, with the case of hexadecimal digits that Kubo sends and its tests look for."""
-    return _NOT_ASCII.sub(lambda match: match[0].lower(), path)
 
 
 def parse(words: list[str]) -> Address:

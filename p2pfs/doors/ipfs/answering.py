@@ -12,6 +12,8 @@ from p2pfs import errors
 from p2pfs.core import dag
 from p2pfs.core.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENTS, JSON
 from p2pfs.core.rights import Right
+from p2pfs.doors.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
+from p2pfs.doors.failures import ConditionFailed
 from p2pfs.doors.ipfs import address, blocks, cars, files, headers, listing, names, pages, preview, scopes, tars
 from p2pfs.doors.ipfs.address import Address
 from p2pfs.doors.ipfs.formats import MEDIA_TYPES, Wish, choose, wants_page
@@ -103,7 +105,12 @@ def _answer(asked: _Asked) -> Response:
     if isinstance(made, Response):
         return made
     response = made.response
-    if headers.is_known(request, made.etag, made.also_known_as):
+    failed = failed_precondition(request.headers, Validators(made.etag, is_weak=made.is_weak), is_read=True)
+    if failed is not None and failed not in NOT_MODIFIED:
+        raise ConditionFailed(f"{failed} does not hold: the ETag is {made.etag}")
+    if failed or (made.also_known_as and matches(
+        request.headers.get("If-None-Match", ""), Validators(made.also_known_as), is_strong=False
+    )):
         response = Response(status=304)
     headers.set_etag(response, made.etag, made.is_weak)
     headers.add_name(response, request, made.kind, made.name)
@@ -111,7 +118,7 @@ def _answer(asked: _Asked) -> Response:
     path = "/".join(("", *visit.words)) if is_fixed else "/".join((f"/ipfs/{place.root}", *place.names))
     headers.add_address(response, place, made.trail, path)
     response.headers["Vary"] = "Accept"
-    if not is_fixed:
+    if not is_fixed or response.status_code == 416:
         response.headers["Cache-Control"] = "no-cache"
     elif made.is_forever:
         response.headers["Cache-Control"] = f"{'public' if visit.is_public else 'private'}, {headers.FOREVER}"
@@ -210,10 +217,11 @@ def _preview(asked: _Asked, found: Resolved) -> _Answer:
 def _file(asked: _Asked, found: Resolved) -> _Answer:
     request, node = asked.visit.request, asked.visit.node
     name, size = request.args.get("filename") or _last_name(asked.address), found.size or 0
-    content_type = names.type_by_name(name) if name else None
-    if content_type is None:
-        beginning = b"".join(node.read(found.cid, 0, names.LOOK_BYTES))
-        content_type = names.type_by_content(beginning, size <= names.LOOK_BYTES)
+
+    def sniff() -> str:
+        return names.type_by_content(b"".join(node.read(found.cid, 0, names.LOOK_BYTES)), size <= names.LOOK_BYTES)
+
+    content_type = (names.type_by_name(name) if name else None) or sniff
     response = files.answer(request, partial(node.read, found.cid), size, content_type, str(found.cid))
     return _Answer(response, found.trail, str(found.cid))
 
@@ -228,7 +236,7 @@ def _folder(asked: _Asked, found: Resolved) -> _Answer | Response:
     if not place.is_folder:  # or the links of a page in it would lead elsewhere
         query = visit.request.query_string.decode("latin-1")
         response = Response(status=301 if asked.is_fixed else 302)
-        response.headers["Location"] = address.location(f"{place.path}/") + (f"?{query}" if query else "")
+        response.headers["Location"] = f"{place.path}/" + (f"?{query}" if query else "")
         headers.add_address(response, place, found.trail, "/".join(("", *visit.words)))
         return response
     try:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from urllib.parse import urlencode
 
-from werkzeug.datastructures import ETags
 from werkzeug.http import quote_etag
 from werkzeug.wrappers import Request, Response
 
@@ -56,12 +55,6 @@ def add_location(response: Response, request: Request, address: Address, wish: W
     if wish.format and not wish.is_in_url:
         query = [*request.args.items(multi=True), ("format", wish.format)]
         response.headers["Content-Location"] = f"{address.path}?{urlencode(query, errors='replace')}"
-
-
-def is_known(request: Request, etag: str, *others: str) -> bool:
-    """Does the client have this already (If-None-Match)?"""
-    asked: ETags = request.if_none_match
-    return asked.star_tag or any(asked.contains_weak(tag) for tag in (etag, *others))
 
 
 def set_etag(response: Response, etag: str, weak: bool = False) -> None:

@@ -6,50 +6,25 @@ import re
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.doors.conditional import Stretch, parse_ranges
+
+__all__ = ["MOST_RANGES", "EntityBytes", "Stretch", "parse"]
 
 MOST_RANGES = 64
 """Of one request. Players and readers of archives ask for one, or for a few."""
-_RANGE = re.compile(r"[ \t]*([0-9]{0,19})-([0-9]{0,19})[ \t]*")
 _ENTITY_BYTES = re.compile(r"(-?[0-9]{1,19}):(-?[0-9]{1,19}|\*)")
-
-
-class Stretch(NamedTuple):
-    """Bytes from `start` to before `stop`."""
-
-    start: int
-    stop: int
 
 
 def parse(header: str, size: int) -> list[Stretch] | None:
     """The ranges of a header, in its order, of something of `size` bytes; None: all of it.
 
-    Raises UsageError when no byte is in them, or they are malformed. Another unit than bytes has to be ignored; so is
-    a header that asks for more than everything, since nobody needs that and it costs.
+    Raises UsageError when no byte is in them, or they are malformed. A header that asks for more than everything is
+    ignored, since nobody needs that and it costs.
     """
-    unit, _, text = header.partition("=")
-    if unit.strip().lower() != "bytes":
-        return None
-    parts = [part for part in text.split(",") if part.strip()]
-    if len(parts) > MOST_RANGES:
-        raise errors.UsageError(f"{len(parts)} ranges; the limit is {MOST_RANGES}")
-    found = [stretch for part in parts if (stretch := _stretch(part, size)) is not None]
-    if not found:
-        raise errors.UsageError(f"no byte is in the range {text[:80]!r}: there are {size}")
-    return None if sum(stop - start for start, stop in found) > size else found
-
-
-def _stretch(part: str, size: int) -> Stretch | None:
-    match = _RANGE.fullmatch(part)
-    if match is None or match[0].strip() == "-":
-        raise errors.UsageError(f"{part[:80]!r} is no range; one is bytes=FIRST-LAST, FIRST- or -COUNT")
-    first, last = match.groups()
-    if not first:
-        start, stop = max(0, size - int(last)), size
-    else:
-        start, stop = int(first), min(size, int(last) + 1) if last else size
-        if last and int(last) < start:
-            raise errors.UsageError(f"the range {part.strip()!r} ends before it begins")
-    return Stretch(start, stop) if start < stop else None
+    if (count := header.count("-")) > MOST_RANGES and header.lower().startswith("bytes"):
+        raise errors.UsageError(f"{count} ranges; the limit is {MOST_RANGES}")
+    found = parse_ranges(header, size)
+    return None if found is None or sum(stop - start for start, stop in found) > size else found
 
 
 class EntityBytes(NamedTuple):

@@ -6,54 +6,44 @@ from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import NamedTuple, TypeVar
 
-from werkzeug.http import parse_date, parse_etags
+from werkzeug.http import parse_date
 
+from p2pfs.doors.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Object
 
 T = TypeVar("T")
+_OF_WRITES = frozenset(("if-match", "if-none-match", "if-unmodified-since"))
+_FOR_CACHES = ("Cache-Control", "Expires")
+"""A 304 repeats these (RFC 9110, 15.4.5)."""
 
 
 def check_read(headers: Mapping[str, str], found: Object, prefix: str = "") -> None:
     """Raises S3Error PreconditionFailed, or NotModified. `prefix`: of the names, for the source of a copy."""
-    def has(name: str) -> str | None:
-        return headers.get(prefix + name)
-
-    def is_one_of(text: str) -> bool:
-        return parse_etags(text).contains(found.etag)
-
-    def date(name: str) -> datetime | None:
-        return parse_date(text) if (text := has(name)) else None
-
-    match, none_match = has("if-match"), has("if-none-match")
-    since, until = date("if-modified-since"), date("if-unmodified-since")
-    if match is not None:
-        if not is_one_of(match):
-            raise S3Error("PreconditionFailed", Condition="If-Match")
-    elif until is not None and found.modified > until:
-        raise S3Error("PreconditionFailed", Condition="If-Unmodified-Since")
-    is_same = is_one_of(none_match) if none_match is not None else since is not None and found.modified <= since
-    if is_same:
-        if prefix:
-            raise S3Error("PreconditionFailed", Condition="If-None-Match")
-        raise S3Error("NotModified", headers=found.validators)
+    failed = failed_precondition(headers, _validators(found), is_read=True, prefix=prefix)
+    if failed in NOT_MODIFIED and not prefix:
+        kept = {name: found.headers[name] for name in _FOR_CACHES if name in found.headers}
+        raise S3Error("NotModified", headers=found.validators | kept)
+    if failed is not None:
+        raise S3Error("PreconditionFailed", Condition=failed)
 
 
 def write_check(headers: Mapping[str, str], key: str) -> Callable[[Object | None], None] | None:
     """What raises S3Error if the object before this one does not allow a request to write; None: any does."""
-    match, none_match = headers.get("if-match"), headers.get("if-none-match")
-    if match is None and none_match is None:
+    if _OF_WRITES.isdisjoint(headers):
         return None
 
     def check(newest: Object | None) -> None:
-        if match is not None and newest is None:
+        if newest is None and "if-match" in headers:
             raise S3Error("NoSuchKey", Key=key)
-        if match is not None and newest is not None and not parse_etags(match).contains(newest.etag):
-            raise S3Error("PreconditionFailed", Condition="If-Match")
-        if none_match is not None and newest is not None and parse_etags(none_match).contains(newest.etag):
-            raise S3Error("PreconditionFailed", Condition="If-None-Match")
+        if failed := failed_precondition(headers, None if newest is None else _validators(newest), is_read=False):
+            raise S3Error("PreconditionFailed", Condition=failed)
 
     return check
+
+
+def _validators(found: Object) -> Validators:
+    return Validators(found.etag, found.modified)
 
 
 class Wanted(NamedTuple):
@@ -65,7 +55,7 @@ class Wanted(NamedTuple):
 
     def check(self, found: Object) -> None:
         """Raises S3Error PreconditionFailed, and InvalidArgument for what cannot be read."""
-        if self.etag and not parse_etags(self.etag).contains(found.etag):
+        if self.etag and not matches(self.etag, _validators(found), is_strong=True):
             raise S3Error("PreconditionFailed", Condition="If-Match")
         if self.size and (not found.cid or _read(int, self.size) != found.length):
             raise S3Error("PreconditionFailed", Condition="x-amz-if-match-size")
@@ -85,5 +75,5 @@ def _date(text: str) -> datetime:
 def _read(how: Callable[[str], T], text: str) -> T:
     try:
         return how(text)
-    except ValueError:
+    except (ValueError, OverflowError):
         raise S3Error("InvalidArgument", f"A condition cannot be read: {text[:80]}") from None

@@ -2,37 +2,43 @@
 
 from __future__ import annotations
 
-from werkzeug.http import parse_range_header
+import re
 
+from p2pfs.doors.conditional import Stretch, Unsatisfiable, Validators, single_range
 from p2pfs.doors.s3.asking import Asked
+from p2pfs.doors.s3.documents import MOST_PARTS
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Object
 
 
 def select_range(asked: Asked, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
-    """First byte, the one after the last, and the status."""
+    """First byte, the one after the last, and the status. Unlike in RFC 9110, HEAD has ranges too. Raises S3Error."""
     if "partNumber" in asked.query:
-        return _part(asked.query["partNumber"], found, headers)
-    wanted = parse_range_header(asked.headers.get("range"))
-    if wanted is None or len(wanted.ranges) != 1 or wanted.units != "bytes":
-        return 0, found.length, 200
-    part = wanted.range_for_length(found.length)
+        if "range" in asked.headers:
+            raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
+        part: Stretch | None = _part(asked.query["partNumber"], found)
+        if found.part_sizes:
+            headers["x-amz-mp-parts-count"] = str(len(found.part_sizes))
+    else:
+        try:
+            part = single_range(asked.headers, Validators(found.etag, found.modified), found.length)
+        except Unsatisfiable:
+            raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{found.length}"},
+                          ActualObjectSize=str(found.length), RangeRequested=asked.headers["range"]) from None
     if part is None:
-        raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{found.length}"},
-                      ActualObjectSize=str(found.length), RangeRequested=asked.headers["range"])
-    headers["Content-Range"] = f"bytes {part[0]}-{part[1] - 1}/{found.length}"
+        return 0, found.length, 200
+    if part.start == part.stop:  # Content-Range cannot express an empty part
+        return *part, 200
+    headers["Content-Range"] = part.content_range(found.length)
     return *part, 206
 
 
-def _part(text: str, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
-    sizes = found.part_sizes or [found.length]
-    if not text.isdigit() or not 1 <= int(text) <= len(sizes):
+def _part(text: str, found: Object) -> Stretch:
+    if not re.fullmatch("[0-9]{1,20}", text) or not 1 <= int(text) <= MOST_PARTS:
+        raise S3Error("InvalidArgument", f"partNumber is a whole number from 1 to {MOST_PARTS}",
+                      ArgumentName="partNumber")
+    number, sizes = int(text), found.part_sizes or [found.length]
+    if number > len(sizes):
         raise S3Error("InvalidPartNumber")
-    start = sum(sizes[: int(text) - 1])
-    stop = start + sizes[int(text) - 1]
-    if found.part_sizes:
-        headers["x-amz-mp-parts-count"] = str(len(sizes))
-    if not found.length:
-        return 0, 0, 200
-    headers["Content-Range"] = f"bytes {start}-{stop - 1}/{found.length}"
-    return start, stop, 206
+    start = sum(sizes[: number - 1])
+    return Stretch(start, start + sizes[number - 1])

@@ -1,0 +1,154 @@
+"""Conditional requests and range requests (RFC 9110, sections 13 and 14), for the S3 gateway, the IPFS gateway and the
+HTTP API. Headers are looked up by their names in lower case."""
+
+from __future__ import annotations
+
+import re
+from datetime import datetime
+from typing import NamedTuple, Protocol
+
+from werkzeug.http import parse_date
+
+from p2pfs import errors
+
+_MAX_DIGITS = 20
+"""A number with more is beyond the end of any file."""
+_RANGE = re.compile(r"([0-9]*)-([0-9]*)")
+_TAG = re.compile(r'(W/)?(?:"([^"]*)"|([^\s,"]+))')
+"""S3 clients also send entity tags without quotes."""
+
+
+class Headers(Protocol):
+    """Of a request."""
+
+    def get(self, name: str, /) -> str | None:
+        """The value; None: the request has no such header."""
+
+
+class Validators(NamedTuple):
+    """What identifies the current representation of a resource (8.8)."""
+
+    etag: str
+    """Without quotes."""
+    modified: datetime | None = None
+    is_weak: bool = False
+
+
+class Stretch(NamedTuple):
+    """Bytes from `start` to before `stop`."""
+
+    start: int
+    stop: int
+
+    def content_range(self, size: int) -> str:
+        """The value of `Content-Range`."""
+        return f"bytes {self.start}-{self.stop - 1}/{size}"
+
+
+class Unsatisfiable(errors.UsageError):
+    """A valid `Range` that selects no byte: 416."""
+
+
+# --- preconditions -----------------------------------------------------------------------------------
+
+NOT_MODIFIED = frozenset(("If-None-Match", "If-Modified-Since"))
+"""When one of these fails, GET and HEAD answer 304. Every other failure is a 412."""
+
+
+def failed_precondition(headers: Headers, current: Validators | None, is_read: bool, prefix: str = "") -> str | None:
+    """The name of the first header that does not hold, in the order of 13.2.2; None: all hold.
+
+    `current` is None when the resource does not exist. `prefix` stands before the names of the headers.
+    """
+    modified = None if current is None else current.modified
+    if (tags := headers.get(f"{prefix}if-match")) is not None:
+        if current is None or not matches(tags, current, is_strong=True):
+            return "If-Match"
+    elif modified and (date := _date(headers.get(f"{prefix}if-unmodified-since"))) and modified > date:
+        return "If-Unmodified-Since"
+    if (tags := headers.get(f"{prefix}if-none-match")) is not None:
+        if current is not None and matches(tags, current, is_strong=False):
+            return "If-None-Match"
+    elif is_read and modified and (date := _date(headers.get(f"{prefix}if-modified-since"))) and modified <= date:
+        return "If-Modified-Since"
+    return None
+
+
+def matches(tags: str, current: Validators, is_strong: bool) -> bool:
+    """Is it among a list of entity tags, or is the list `*`? No weak tag passes a strong comparison (8.8.3.2)."""
+    return any(
+        bare == "*" or ((quoted or bare) == current.etag and not (is_strong and (weak or current.is_weak)))
+        for weak, quoted, bare in _TAG.findall(tags)
+    )
+
+
+def _date(text: str | None) -> datetime | None:
+    """None for what is not one date: such a condition is ignored (13.1.3, 13.1.4)."""
+    try:
+        return parse_date(text) if text and text.count(",") < 2 else None
+    except OverflowError:
+        return None
+
+
+# --- ranges ------------------------------------------------------------------------------------------
+
+def range_header(headers: Headers, current: Validators) -> str | None:
+    """`Range`, unless `If-Range` says that the client has parts of another representation (13.1.5)."""
+    text = headers.get("if-range")
+    if text is None:
+        return headers.get("range")
+    is_same_tag = not current.is_weak and text in (f'"{current.etag}"', current.etag)
+    is_same_date = current.modified is not None and _date(text) == current.modified
+    return headers.get("range") if is_same_tag or is_same_date else None
+
+
+def parse_ranges(header: str, size: int) -> list[Stretch] | None:
+    """The satisfiable ranges of a header, in its order (14.1.2); None: send all `size` bytes, with status 200.
+
+    Raises Unsatisfiable, and UsageError for a malformed header.
+    """
+    unit, _, text = header.partition("=")
+    if unit.strip().lower() != "bytes":
+        return None
+    parts = [part for it in text.split(",") if (part := it.strip(" \t"))]
+    if not parts:
+        raise errors.UsageError("the header Range has no range")
+    found = [stretch for part in parts if (stretch := _stretch(part, size)) is not None]
+    if not found:
+        raise Unsatisfiable(f"no byte is in the range {text[:80]!r}: there are {size}")
+    return found if size else None  # a suffix of an empty file is satisfiable, but Content-Range cannot express it
+
+
+def single_range(headers: Headers, current: Validators, size: int) -> Stretch | None:
+    """For servers that send one range at most; None: send everything. Raises Unsatisfiable.
+
+    Several ranges and malformed headers are ignored, as 14.2 allows and Amazon S3 does.
+    """
+    header = range_header(headers, current)
+    if header is None or header.count("-") != 1:
+        return None
+    try:
+        found = parse_ranges(header, size)
+    except Unsatisfiable:
+        raise
+    except errors.UsageError:
+        return None
+    return found[0] if found else None
+
+
+def _stretch(part: str, size: int) -> Stretch | None:
+    match = _RANGE.fullmatch(part)
+    if match is None or part == "-":
+        raise errors.UsageError(f"{part[:80]!r} is no range; one is bytes=FIRST-LAST, FIRST- or -COUNT")
+    first, last = (_number(digits) if digits else None for digits in match.groups())
+    if first is None:
+        return Stretch(max(0, size - last), size) if last else None
+    if last is not None and last < first:
+        raise errors.UsageError(f"the range {part[:80]!r} ends before it begins")
+    return Stretch(first, size if last is None else min(size, last + 1)) if first < size else None
+
+
+def _number(digits: str) -> int:
+    """Of any length: `int` refuses more than 4,300 digits."""
+    digits = digits.lstrip("0") or "0"
+    return int(digits if len(digits) <= _MAX_DIGITS else "9" * _MAX_DIGITS)
