@@ -23,7 +23,11 @@ SKIPPED_BYTES = 64 * 1024
 """So much of a refused body is read, to keep the connection; a longer one costs it."""
 _END = re.compile(rb"\n\r?\n")
 _NO_ASCII = re.compile(rb"[\x80-\xff]")
-_CHUNK = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?")
+_CHUNK = re.compile(rb"0*([0-9a-fA-F]{1,15})[ \t]*(?:;[\t -~\x80-\xff]*)?")
+_TRAILER = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~\x80-\xff]*")
+_HOST = re.compile(r"(?:\[[0-9A-Za-z:.%_~-]+\]|[0-9A-Za-z._~%!$&'()*+;=-]*)(?::[0-9]*)?")
+"""RFC 3986, 3.2.2, without the comma that joins repeated fields."""
+_ABSOLUTE = re.compile(r"https?://([^/?]+)/?(.*)", re.IGNORECASE)
 _SEPARATORS = {"cookie": "; "}
 
 
@@ -81,15 +85,38 @@ def parse_head(data: bytes) -> Head:
         raise ValueError(f"the head is too long: over {MOST_FIELDS} fields")
     fields: dict[str, str] = {}
     for raw_name, raw_value in reading.fields:
-        name, value = raw_name.decode("latin-1").lower(), raw_value.decode("latin-1")
+        name, value = raw_name.decode("latin-1").lower(), raw_value.decode("latin-1").strip(" \t")
         fields[name] = fields[name] + _SEPARATORS.get(name, ",") + value if name in fields else value
     if fields.get("transfer-encoding", "chunked").lower() != "chunked":
         raise ValueError("no other Transfer-Encoding than chunked is taken")
+    if version == "1.0" and "transfer-encoding" in fields:  # RFC 9112, 6.1
+        raise ValueError("HTTP/1.0 has no Transfer-Encoding")
+    if version == "1.1" and "host" not in fields:  # RFC 9112, 3.2
+        raise ValueError("the header Host is missing")
+    _check_host(fields.get("host", ""))
     target = reading.target.decode("latin-1")
-    if not target.startswith("/"):  # `GET http://host/path`, as to a proxy
-        target = "/" + target.partition("://")[2].partition("/")[2]
-    wishes = fields.get("connection", "").lower()
-    return Head(method, target, version, "close" in wishes or (version == "1.0" and "keep-alive" not in wishes), fields)
+    if not target.startswith("/"):
+        target = "/" if (method, target) == ("OPTIONS", "*") else _origin_form(target, fields)
+    options = fields.get("connection", "").lower().replace(",", " ").split()
+    is_last = "close" in options or (version == "1.0" and "keep-alive" not in options)
+    return Head(method, target, version, is_last, fields)
+
+
+def _check_host(host: str) -> None:
+    if not _HOST.fullmatch(host):
+        raise ValueError("the header Host is repeated or invalid")
+
+
+def _origin_form(target: str, fields: dict[str, str]) -> str:
+    """Path and query of `GET http://host/path`. Its host replaces the header Host (RFC 9112, 3.2.2)."""
+    found = _ABSOLUTE.fullmatch(target)
+    if found is None:
+        raise ValueError("the request's target is neither a path nor an http URL")
+    _check_host(found[1])
+    host = fields.get("host", "").lower()
+    if found[1].lower() not in (host, f"{host}:80", f"{host}:443"):  # else as it was signed
+        fields["host"] = found[1]
+    return f"/{found[2]}"
 
 
 class Incoming:
@@ -143,14 +170,16 @@ class Incoming:
         return piece
 
     def line(self) -> bytes:
-        """Up to a line's end, which is left out. Raises ValueError for a long one."""
+        """Up to CRLF, which is left out. Raises ValueError for a long line, and for a bare LF (RFC 9112, 7.1)."""
         line = b""
         while not line.endswith(b"\n"):
-            if len(line) > MAX_LINE_BYTES:
-                raise ValueError("the body is not in chunks")
             stop = self._ahead.find(b"\n") + 1
             line += self.take(stop or max(1, len(self._ahead)))
-        return line.removesuffix(b"\n").removesuffix(b"\r")
+            if len(line) > MAX_LINE_BYTES:
+                raise ValueError("the body is not in chunks")
+        if not line.endswith(b"\r\n"):
+            raise ValueError("a line of the chunked body does not end in CRLF")
+        return line[:-2]
 
     def proceed(self) -> None:
         """Tell the client, who asked first, to send the body."""
@@ -166,8 +195,16 @@ class Body:
         self._left = int(head.fields.get("content-length") or 0)
         """Of the body, or of this chunk."""
         self.is_over = not self._is_chunked and not self._left
-        self._is_awaited = not self.is_over and head.fields.get("expect", "").lower() == "100-continue"
+        # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
+        self._is_awaited = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
         self._is_abandoned = False
+        if self.is_over:  # botocore 1.43 misreads its next response unless it gets 100 Continue for an empty body, too
+            self._proceed()
+
+    def _proceed(self) -> None:
+        if self._is_awaited:
+            self._is_awaited = False
+            self._incoming.proceed()
 
     def read(self, size: int = -1) -> bytes:
         """Some bytes, `size` at most; none: the end. A negative size: all that is left.
@@ -178,9 +215,7 @@ class Body:
             return b"".join(iter(lambda: self.read(READ_BYTES), b""))
         if self.is_over or not size:
             return b""
-        if self._is_awaited:
-            self._is_awaited = False
-            self._incoming.proceed()
+        self._proceed()
         if not self._left and not self._begin_chunk():
             return b""
         piece = self._incoming.take(min(size, self._left))
@@ -198,9 +233,11 @@ class Body:
             raise ValueError("the body is not in chunks")
         self._left = int(found[1], 16)
         if not self._left:
-            for _ in range(MOST_FIELDS):
-                if not self._incoming.line():
+            for _ in range(MOST_FIELDS + 1):
+                if not (line := self._incoming.line()):
                     break
+                if not _TRAILER.fullmatch(line):
+                    raise ValueError("what follows the last chunk is no header field")
             else:
                 raise ValueError(f"over {MOST_FIELDS} fields behind the body")
             self.is_over = True
