@@ -196,6 +196,20 @@ def _parse_addresses(text: str) -> tuple[str, ...]:
     return tuple(dict.fromkeys(map(ADDRESS.parse, re.split(r"[\s,]+", text.strip(" ,\n"))))) if text else ()
 
 
+def _parse_networks(text: str) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(map(_parse_network, text.replace(",", " ").split())))
+
+
+def _parse_network(text: str) -> str:
+    try:
+        network = ipaddress.ip_network(text)
+    except ValueError:
+        raise errors.UsageError(f"{text[:80]!r} is no network; allowed: {NETWORKS_ALLOWED}") from None
+    if not network.prefixlen:
+        raise errors.UsageError(f"{text} would trust every client; allowed: {NETWORKS_ALLOWED}")
+    return str(network)
+
+
 def _parse_path(text: str) -> Path:
     if not text or "\0" in text or "\n" in text:
         raise errors.UsageError(f"{text[:80]!r} is no path; allowed: {PATH_ALLOWED}")
@@ -217,6 +231,7 @@ def _parse_secret(text: str) -> Secret:
 
 
 PATH_ALLOWED = "a path; ~ is the home, a relative one starts at the directory that the node was started in"
+NETWORKS_ALLOWED = "IP addresses or networks such as 10.0.0.0/24, separated by commas or spaces; or empty"
 MODE_ALLOWED = "an octal file mode that lets the owner read and write, such as 0600 or 0660"
 SECRET_ALLOWED = f"{SECRET_LEAST} or more characters without spaces; p2pfs-node --new-secret makes one"
 
@@ -227,6 +242,7 @@ OPTIONAL_LISTEN = Kind(
     "address", "HOST:PORT or [IPv6]:PORT, or empty; port 0 lets the system choose", _optional(_parse_listen)
 )
 ADDRESSES = Kind[tuple[str, ...]]("addresses", "HOST:PORT, separated by commas or spaces", _parse_addresses, ", ".join)
+NETWORKS = Kind[tuple[str, ...]]("networks", NETWORKS_ALLOWED, _parse_networks, ", ".join)
 PATH = Kind[Path]("path", PATH_ALLOWED, _parse_path)
 OPTIONAL_PATH = Kind[Path | None](
     "path", PATH_ALLOWED + "; or empty", lambda text: _parse_path(text) if text else None, lambda path: str(path or "")

@@ -311,6 +311,12 @@ class Gateway:
         kinds.OPTIONAL_PATH, "", "The certificate's private key (PEM, not encrypted), readable by its owner only.",
         reloadable=True,
     )
+    trusted_proxies: tuple[str, ...] = _option(
+        kinds.NETWORKS, "",
+        """The reverse proxies in front of this port and of [s3] listen. Only their X-Forwarded-For and
+        X-Forwarded-Proto set aws:SourceIp and aws:SecureTransport for bucket policies. docs/PROXY.md""",
+        reloadable=True,
+    )
 
 
 @dataclass(frozen=True)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from p2pfs import green, logs
 from p2pfs.doors.events import FEED
 from p2pfs.doors.node import Node
+from p2pfs.doors.proxies import Proxies
 from p2pfs.doors.server import Server, tls_context
 
 if TYPE_CHECKING:
@@ -40,6 +41,7 @@ def main() -> None:
     def obey(orders: dict[str, Any]) -> None:
         logs.set_up(orders["log_level"], orders["log_format"])
         site.obey(orders)
+        server.proxies = Proxies(orders.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
             try:
                 tls.load_cert_chain(orders["tls_cert"], orders["tls_key"])  # for handshakes from now on

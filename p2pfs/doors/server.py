@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import re
 import socket
 import ssl
 import struct
@@ -17,7 +18,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable
 from typing import Any
-from urllib.parse import unquote_to_bytes
+from urllib.parse import quote, unquote_to_bytes
 
 from werkzeug.http import http_date
 
@@ -25,6 +26,7 @@ from p2pfs import green
 from p2pfs.doors import tallies
 from p2pfs.doors.incoming import READ_BYTES, Body, Head, Incoming, TargetTooLong
 from p2pfs.doors.pouring import Content, send
+from p2pfs.doors.proxies import Proxies
 
 log = logging.getLogger(__name__)
 
@@ -41,6 +43,8 @@ ACCEPT_PAUSE_S = 0.1
 FIELDS = "p2pfs.fields"
 """Where WSGI's environment has the header fields; it leaves out those with an underscore."""
 _BAD = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 
 Headers = list[tuple[str, str]]
 Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
@@ -54,6 +58,7 @@ class Server:
         self.idle: set[socket.socket] = set()
         """Connections without a request in work."""
         self.is_finishing = False
+        self.proxies = Proxies()
         self._listener = listener
         self._tls = tls
         self._group = green.Group("http")
@@ -168,8 +173,8 @@ class Connection:
         path, _, query = head.target.partition("?")
         environ = {
             **self._server.environ, "REQUEST_METHOD": head.method, "SERVER_PROTOCOL": f"HTTP/{head.version}",
-            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"), "QUERY_STRING": query, "REMOTE_ADDR": self._client,
-            "RAW_URI": head.target, FIELDS: head.fields, "wsgi.input": body,
+            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"), "QUERY_STRING": query, "RAW_URI": head.target,
+            FIELDS: head.fields, "wsgi.input": body, **self._server.proxies.origin(self._client, head.fields),
         }
         for name, value in head.fields.items():
             if key := _key_of(name):
@@ -206,7 +211,7 @@ class Answer:
         told = {name.lower(): value for name, value in headers}
         self._status, self._length = status, told.get("content-length", "")
         self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
-        lines = [f"HTTP/1.1 {status}", *[f"{name}: {value}" for name, value in headers]]
+        lines = [f"HTTP/1.1 {status}", *[f"{_field_name(name)}: {_field_value(value)}" for name, value in headers]]
         if "date" not in told:
             lines.append(f"Date: {_date(int(time.time()))}")
         if self._has_body and not self._length:
@@ -218,8 +223,6 @@ class Answer:
         if self.is_last or self._head.version == "1.0":
             lines.append(f"Connection: {'close' if self.is_last else 'keep-alive'}")
         self._begin = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
-        if self._begin.count(b"\n") != len(lines) + 1:
-            raise ValueError("a header of the answer has several lines")
 
     def give(self, result: Iterable[bytes]) -> None:
         """Send what the application gave. Raises OSError, and what the application does."""
@@ -262,6 +265,20 @@ class Answer:
             self.start("500 Internal Server Error", [("Content-Length", "0")])
             with contextlib.suppress(OSError):
                 self._send(b"")
+
+
+@functools.lru_cache(256)
+def _field_name(name: str) -> str:
+    """A token (RFC 9110, 5.1), whatever the application gave."""
+    return name if _NAME.fullmatch(name) else quote(name, safe="", errors="replace") or "-"
+
+
+def _field_value(value: str) -> str:
+    """Control characters become spaces (RFC 9110, 5.5). Text that Latin-1 cannot encode is sent as UTF-8."""
+    if value.isascii() and value.isprintable():
+        return value
+    value = _CONTROL.sub(" ", value)
+    return value if max(value) <= "\xff" else value.encode("utf-8", "replace").decode("latin-1")
 
 
 @functools.lru_cache(256)

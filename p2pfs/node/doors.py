@@ -72,7 +72,9 @@ class Doors:
         while self._listener is None:
             green.sleep(AGAIN_S)
             self._listen()
-        select.select([self._listener], [], [])
+        poll = select.poll()
+        poll.register(self._listener, select.POLLIN)
+        poll.poll()
         self._child = _Child(self._listener, self._orders())
         while self._child.is_running():
             green.sleep(LOOK_S)
@@ -99,6 +101,7 @@ class Doors:
         return json.dumps({
             "section": self._section, "control": str(config.control_path), "anonymous": config.gateway.anonymous,
             "names": config.gateway.names, "domains": config.s3.domains,
+            "trusted_proxies": config.gateway.trusted_proxies,
             "tls_cert": str(config.gateway.tls_cert or ""), "tls_key": str(config.gateway.tls_key or ""),
             "log_level": config.log.level, "log_format": config.log.format,
         }).encode()

@@ -35,7 +35,14 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
     if what == "refuse":
         start_response("403 Forbidden", [("Content-Length", "2")])
         return [b"no"]
-    if what == "memory":
+    if what == "headers":
+        start_response("200 OK", [
+            ("Content-Length", "0"), ("A", "a\r\nB: b\0c\rd"), ("C", "Łódź \udcff"), ("D", "\xe9\tx"), ("ł\r\n:", "e"),
+        ])
+        return []
+    if what == "host":
+        text = f"{environ['HTTP_HOST']} {environ['RAW_URI']}".encode()
+    elif what == "memory":
         text = str(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024).encode()
     elif what == "small":
         text = str(small.getsockname()[1]).encode()

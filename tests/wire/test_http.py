@@ -64,6 +64,60 @@ def test_a_head_that_is_too_long_or_has_two_meanings_is_refused(port: int, field
     assert answer.count(b"HTTP/1.1") == 1, "what follows must not be taken for a request"
 
 
+@pytest.mark.parametrize("head", [
+    b"GET /echo HTTP/1.1", b"GET /echo HTTP/1.1\r\nHost: x\r\nHost: x", b"GET /echo HTTP/1.0\r\nHost: x\r\nHost:",
+    b"GET /echo HTTP/1.1\r\nHost: x/y", b"GET /echo HTTP/1.1\r\nHost: a@x", b"GET /echo HTTP/1.1\r\nHost: x:y",
+    b"GET /echo HTTP/1.1\r\nHost : x", b"GET /echo HTTP/1.1\nHost: x", b"GET /echo HTTP/1.1\r\nHost: x\nA: b",
+    b"GET /echo HTTP/1.1\r\nHost: x\r\nA: b\r\n c", b"GET /echo HTTP/1.1\r\nHost: x\r\nA: b\rc",
+    b"GET /echo HTTP/1.1\r\nHost: x\r\nA: b\0", b"GET * HTTP/1.1\r\nHost: x", b"GET ftp://x/echo HTTP/1.1\r\nHost: x",
+    b"GET http://a@x/echo HTTP/1.1\r\nHost: x", b"POST /echo HTTP/1.0\r\nTransfer-Encoding: chunked",
+])
+def test_a_head_against_rfc_9112_is_refused(port: int, head: bytes) -> None:
+    answer = talk(port, head + b"\r\n\r\n", NEXT)
+    assert answer.startswith(b"HTTP/1.1 400") and answer.count(b"\r\n\r\n") == 1
+
+
+@pytest.mark.parametrize(("head", "seen"), [
+    (b"GET /host HTTP/1.1\r\nHost: [::1]:80 \t", b"[::1]:80 /host"),
+    (b"GET /host HTTP/1.1\r\nHost: a_b.example", b"a_b.example /host"),
+    (b"GET http://y:81/host?a=/b HTTP/1.1\r\nHost: x", b"y:81 /host?a=/b"),
+    (b"GET http://x:80/host HTTP/1.1\r\nHost: x", b"x /host"),
+])
+def test_the_host_of_a_request(port: int, head: bytes, seen: bytes) -> None:
+    assert talk(port, head + b"\r\nConnection: close\r\n\r\n").endswith(b"\r\n\r\n" + seen)
+
+
+@pytest.mark.parametrize("body", [
+    b"3\nabc\r\n0\r\n\r\n", b"3\r\nabc\n0\r\n\r\n", b"3\r\nabc\r\n0\n\r\n", b"3\r\nabc\r\n0\r\n\n",
+    b"3;a\rb\r\nabc\r\n0\r\n\r\n", b"3\r\nabc\r\n0\r\nA: b\n\r\n", b"3\r\nabc\r\n0\r\nGET / HTTP/1.1\r\n\r\n",
+    b"3;" + b"a" * 2000 + b"\r\nabc\r\n0\r\n\r\n",
+])
+def test_a_chunked_body_with_another_framing_is_not_read(port: int, body: bytes) -> None:
+    answer = talk(port, post(b"Transfer-Encoding: chunked", body=body), NEXT)
+    assert b"200 OK" not in answer and answer.count(b"HTTP/1.1") == 1
+
+
+def test_chunk_extensions_and_trailers_are_skipped(port: int) -> None:
+    body = b"00000000000000003 ; a=b\r\nabc\r\n0\r\nA: b\r\n\r\n"
+    answer = talk(port, post(b"Transfer-Encoding: chunked", body=body), NEXT)
+    assert hashlib.sha256(b"abc").hexdigest().encode() in answer and answer.endswith(NOTHING)
+
+
+def test_any_header_of_the_application_is_sent_on_one_line(port: int) -> None:
+    lines = talk(port, NEXT.replace(b"/echo", b"/headers")).split(b"\r\n")
+    assert lines[:6] == [
+        b"HTTP/1.1 200 OK", b"Content-Length: 0", b"A: a  B: b c d", "C: Łódź ?".encode(), b"D: \xe9\tx",
+        b"%C5%82%0D%0A%3A: e",
+    ]
+
+
+def test_100_continue_is_sent_for_an_empty_body_but_not_to_http_1_0(port: int) -> None:
+    answer = talk(port, post(b"Content-Length: 0", b"Expect: 100-continue"), NEXT)
+    assert answer.startswith(b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200") and answer.count(b"Continue") == 1
+    old = post(b"Content-Length: 3", b"Expect: 100-continue", body=b"abc").replace(b"1.1", b"1.0")
+    assert talk(port, old).startswith(b"HTTP/1.1 200")
+
+
 def test_a_head_that_does_not_end_costs_a_connection_for_a_moment_only(port: int) -> None:
     began = time.monotonic()
     assert talk(port, b"GET /echo HTTP/1.1\r\nHost: ") == b""

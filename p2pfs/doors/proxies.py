@@ -1,0 +1,98 @@
+"""Where a request comes from when reverse proxies are in front of the server: `[gateway] trusted_proxies`."""
+
+from __future__ import annotations
+
+import functools
+import logging
+import re
+from collections.abc import Iterable, Mapping
+from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+from typing import Any
+
+log = logging.getLogger(__name__)
+
+UNKNOWN = ""
+"""In place of an address. It is in no network."""
+MAX_HOPS = 16
+"""Addresses of a header that are read, from its end."""
+_CLAIMED = "p2pfs.claimed"
+_WITH_PORT = re.compile(r"\[([^\]]*)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
+_FOR = re.compile(r'\bfor="?([^";,]{0,100})', re.IGNORECASE)
+_FORWARDING = frozenset(("x-forwarded-for", "x-real-ip", "forwarded"))
+
+
+def sources(environ: Mapping[str, Any]) -> tuple[str, ...]:
+    """Every address that the request may come from; nearly always one. A policy must allow it for each.
+
+    A peer that is not trusted but names a client is either a proxy that is not listed or a client that lies. With both
+    addresses checked, the first does not lend its own address to everybody, and the second gains nothing.
+    """
+    return (environ.get("REMOTE_ADDR", UNKNOWN), *environ.get(_CLAIMED, ()))
+
+
+class Proxies:
+    """The networks whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed."""
+
+    def __init__(self, networks: Iterable[str] = ()) -> None:
+        self._networks = [ip_network(network) for network in networks]
+        self._is_logged = False
+
+    def origin(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
+        """The entries of WSGI's environment that say where a request with these header fields comes from."""
+        if self._is_trusted(peer):
+            return self._forwarded(peer, fields)
+        if _FORWARDING.isdisjoint(fields):
+            return {"REMOTE_ADDR": _text(peer)}
+        self._warn("%s forwards requests but is not in [gateway] trusted_proxies", peer)
+        named = [
+            *(hop for name in ("x-forwarded-for", "x-real-ip") if name in fields for hop in _hops(fields[name])),
+            *_FOR.findall(fields.get("forwarded", ""))[-MAX_HOPS:],
+        ]
+        return {"REMOTE_ADDR": _text(peer), _CLAIMED: tuple(dict.fromkeys(map(_text, named)))}
+
+    def _forwarded(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
+        hops, scheme = fields.get("x-forwarded-for"), fields.get("x-forwarded-proto")
+        if hops is None:
+            self._warn("the trusted proxy %s sends no X-Forwarded-For: aws:SourceIp matches no network", peer)
+        origin = {"REMOTE_ADDR": UNKNOWN if hops is None else self._client(hops)}
+        if hops is not None or scheme is not None:  # otherwise the connection is all that is known
+            is_secure = {it.strip().lower() for it in (scheme or "").split(",")} == {"https"}
+            origin["wsgi.url_scheme"] = "https" if is_secure else "http"
+        return origin
+
+    def _client(self, header: str) -> str:
+        """The rightmost address that is no trusted proxy: whatever is left of it, the client wrote."""
+        hops = _hops(header)
+        whole = hops[0] if header.count(",") < MAX_HOPS else UNKNOWN
+        return _text(next((hop for hop in reversed(hops) if not self._is_trusted(hop)), whole))
+
+    def _is_trusted(self, text: str) -> bool:
+        address = _address(text) if self._networks else None
+        return address is not None and any(address in network for network in self._networks)
+
+    def _warn(self, message: str, peer: str) -> None:
+        if not self._is_logged:
+            self._is_logged = True
+            log.warning(message, peer)
+
+
+def _hops(header: str) -> list[str]:
+    return [hop.strip()[:100] for hop in header.rsplit(",", MAX_HOPS)[-MAX_HOPS:]]
+
+
+@functools.lru_cache(1024)
+def _address(text: str) -> IPv4Address | IPv6Address | None:
+    """Without port and zone. A socket that listens on `::` reports IPv4 clients as `::ffff:a.b.c.d`."""
+    if found := _WITH_PORT.fullmatch(text):
+        text = found[1] or found[2] or ""
+    try:
+        address = ip_address(text.partition("%")[0])
+    except ValueError:
+        return None
+    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+
+
+@functools.lru_cache(1024)
+def _text(text: str) -> str:
+    address = _address(text)
+    return UNKNOWN if address is None else str(address)
