@@ -73,8 +73,9 @@ class Change(NamedTuple):
 
     @property
     def weight(self) -> int:
-        """Of its rows together."""
-        return sum(weight(*row) for row in self.rows)
+        """Of its rows together, or of its conditions if those weigh more: a message takes at most twice as much."""
+        rows = sum(weight(*row) for row in self.rows)
+        return max(rows, sum(weight(place, None) for place, _ in self.seen))
 
     def to_wire(self) -> dict[str, Any]:
         """A JSON object."""

@@ -16,7 +16,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
-from p2pfs.doors.s3.checksums import ALGORITHMS, Algorithm, Hash
+from p2pfs.doors.s3.checksums import ALGORITHMS, Algorithm, Hash, named_algorithm
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.signing import UNSIGNED_PAYLOAD, SigningKey
 
@@ -28,6 +28,10 @@ _CHUNK = re.compile(rb"([0-9a-fA-F]{1,15})(?:;chunk-signature=([0-9a-f]{64}))?")
 _LENGTH = re.compile("[0-9]{1,18}")
 _CHUNKED = "aws-chunked"
 _TRAILER_SIGNATURE = "x-amz-trailer-signature"
+_TRAILER_FIELD = re.compile(r"([0-9A-Za-z-]+):([\t -~]*)\n?\r\n")
+"""minio-go puts a line feed before the CRLF, which Amazon permits."""
+_SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
+_CHECKSUM_HEADERS = frozenset(row.header for row in ALGORITHMS.values())
 
 
 class Source(Protocol):
@@ -55,12 +59,16 @@ class Payload:
             if kind.is_signed and key is None:
                 raise S3Error("AccessDenied", "The chunks are signed, but the request is not, or with version 2")
             self._frames = _Chunks(source, key if kind.is_signed else None)
-        self._trailers = _announced(headers) if kind.has_trailer else frozenset[str]()
+        self._trailers = _announced(headers, kind)
         self._promises = [*_promises(headers), *_older_promises(headers)]
         sent = [row for row in ALGORITHMS.values() if row.header in headers or row.header in self._trailers]
-        self.algorithm = sent[0] if sent else None
-        """Of the checksum that the client sends along and wants to have kept."""
-        names = {row.name for row in sent} | {promise.algorithm for promise in self._promises} | set(also)
+        self.sent = [row.name for row in sent]
+        """The algorithms of the `x-amz-checksum-*` headers and trailers."""
+        self.algorithm = _kept_algorithm(headers, self.sent)
+        """Of the checksum that the client wants to have kept."""
+        names = {*self.sent, *(promise.algorithm for promise in self._promises), *also}
+        if self.algorithm is not None:
+            names.add(self.algorithm.name)
         self._running: dict[str, Hash] = {name: ALGORITHMS[name].new() for name in names}
         self._left = self.size
         self._is_checked = False
@@ -147,6 +155,15 @@ def _promises(fields: Mapping[str, str]) -> Iterator[_Promise]:
             yield _Promise(row.header, row.name, _digest(fields, row.header, row, "InvalidRequest"))
 
 
+def _kept_algorithm(headers: Mapping[str, str], sent: list[str]) -> Algorithm | None:
+    """A checksum that is sent takes precedence over an algorithm that is only named, as at Amazon."""
+    of_sdk = named_algorithm(headers, _SDK_ALGORITHM)
+    if of_sdk and not sent:
+        raise S3Error("InvalidRequest", f"{_SDK_ALGORITHM} needs an x-amz-checksum-* header or trailer")
+    name = named_algorithm(headers) or of_sdk
+    return ALGORITHMS.get(sent[0] if sent and name not in sent else name)
+
+
 def _older_promises(headers: Mapping[str, str]) -> Iterator[_Promise]:
     """Those of older headers."""
     if "content-md5" in headers:
@@ -175,9 +192,13 @@ def _encodings(headers: Mapping[str, str]) -> list[str]:
     return [name.strip() for name in headers.get("content-encoding", "").split(",") if name.strip()]
 
 
-def _announced(headers: Mapping[str, str]) -> frozenset[str]:
-    names = (name.strip().lower() for name in headers.get("x-amz-trailer", "").split(","))
-    return frozenset(name for name in names if name)
+def _announced(headers: Mapping[str, str], kind: _Kind) -> frozenset[str]:
+    names = frozenset(name.strip().lower() for name in headers.get("x-amz-trailer", "").split(",")) - {""}
+    if names and not kind.has_trailer:
+        raise S3Error("InvalidRequest", "x-amz-trailer needs an x-amz-content-sha256 that ends in -TRAILER")
+    if unknown := names - _CHECKSUM_HEADERS:
+        raise S3Error("InvalidRequest", f"x-amz-trailer names {min(unknown)[:80]}, which is not a supported checksum")
+    return names
 
 
 def _number(headers: Mapping[str, str], name: str) -> int | None:
@@ -238,7 +259,7 @@ class _Chunks:
             self._ahead += more
         if len(self._ahead) > MAX_TRAILER_BYTES:
             raise S3Error("MalformedTrailerError", f"The trailer is longer than {MAX_TRAILER_BYTES} bytes")
-        fields = dict(_field(line) for line in self._ahead.decode("latin-1").split("\n") if line.strip())
+        fields = _parse_trailer(self._ahead.decode("latin-1"))
         if self._key and fields:
             said = fields.pop(_TRAILER_SIGNATURE, "")
             text = "".join(f"{name}:{value}\n" for name, value in fields.items())
@@ -250,7 +271,7 @@ class _Chunks:
         if self._is_over:
             return 0
         match = _CHUNK.fullmatch(self._line())
-        if match is None or (self._key and not match[2]):
+        if match is None or bool(self._key) != bool(match[2]):
             raise S3Error("InvalidRequest", "The body is not in chunks as x-amz-content-sha256 says")
         self._left = int(match[1], 16)
         self._said = (match[2] or b"").decode()
@@ -279,14 +300,20 @@ class _Chunks:
                 raise S3Error("IncompleteBody", "The body ended between two chunks, or is not in chunks")
             self._ahead += more
         line, _, self._ahead = self._ahead.partition(b"\n")
-        return line.removesuffix(b"\r")
+        if not line.endswith(b"\r"):
+            raise S3Error("InvalidRequest", "A line of the chunked body does not end in CRLF")
+        return line[:-1]
 
 
-def _field(line: str) -> tuple[str, str]:
-    name, colon, value = line.partition(":")
-    if not colon:
+def _parse_trailer(text: str) -> dict[str, str]:
+    """Fields with distinct names, then an empty line that ends the body."""
+    fields: dict[str, str] = {}
+    at = 0
+    while (match := _TRAILER_FIELD.match(text, at)) and match[1].lower() not in fields:
+        fields[match[1].lower()], at = match[2].strip(), match.end()
+    if text[at:] != "\r\n":
         raise S3Error("MalformedTrailerError")
-    return name.strip().lower(), value.strip()
+    return fields
 
 
 def _compare(said: str, right: str) -> None:

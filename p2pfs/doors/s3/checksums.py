@@ -8,13 +8,17 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 import xxhash
 from awscrt import checksums as crt
 
+from p2pfs.doors.s3.refusals import S3Error
+
 COMPOSITE, FULL_OBJECT = "COMPOSITE", "FULL_OBJECT"
+PREFIX = "x-amz-checksum-"
+ALGORITHM, TYPE = f"{PREFIX}algorithm", f"{PREFIX}type"
 
 
 class Hash(Protocol):
@@ -49,7 +53,7 @@ class Algorithm(NamedTuple):
     @property
     def header(self) -> str:
         """The header, or the trailer, that carries it."""
-        return f"x-amz-checksum-{self.name.lower()}"
+        return f"{PREFIX}{self.name.lower()}"
 
     @property
     def element(self) -> str:
@@ -95,6 +99,39 @@ ALGORITHMS: dict[str, Algorithm] = {row.name: row for row in (
     Algorithm("XXHASH128", xxhash.xxh3_128),
 )}
 """By name: all that clients may choose."""
+
+
+def named_algorithm(headers: Mapping[str, str], header: str = ALGORITHM) -> str:
+    """The algorithm that a header names; empty: none. Raises S3Error InvalidRequest for an unknown one."""
+    name = headers.get(header, "").upper()
+    if name and name not in ALGORITHMS:
+        raise S3Error("InvalidRequest", f"{header} must be one of {', '.join(ALGORITHMS)}")
+    return name
+
+
+def algorithm_of(sums: Mapping[str, str]) -> str:
+    """The algorithm in the `sums` of an object, an upload or a part; empty: none."""
+    return next((name for name in sums if name in ALGORITHMS), "")
+
+
+def elements(sums: Mapping[str, str]) -> list[tuple[str, str]]:
+    """The checksums in `sums` as XML elements."""
+    return [(ALGORITHMS[name].element, value) for name, value in sums.items() if name in ALGORITHMS]
+
+
+def elements_with_type(sums: Mapping[str, str]) -> list[tuple[str, str]]:
+    """As `elements`, followed by ChecksumType if there are any."""
+    found = elements(sums)
+    return [*found, ("ChecksumType", sums.get("type", FULL_OBJECT))] if found else []
+
+
+def compute(names: Iterable[str], pieces: Iterable[bytes]) -> dict[str, str]:
+    """The checksums of some content, by algorithm, in base64."""
+    running = {name: ALGORITHMS[name].new() for name in names}
+    for piece in pieces:
+        for it in running.values():
+            it.update(piece)
+    return {name: encode(it.digest()) for name, it in running.items()}
 
 
 def encode(digest: bytes) -> str:

@@ -2,39 +2,56 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.rights import Right
+from p2pfs.doors.node import Node
 from p2pfs.doors.s3 import access, locking
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.conditions import Wanted
-from p2pfs.doors.s3.documents import read_delete
+from p2pfs.doors.s3.conditions import ANYTHING, Wanted
+from p2pfs.doors.s3.documents import Doomed, read_delete
+from p2pfs.doors.s3.naming import check_key
 from p2pfs.doors.s3.objects import answer, version_header
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.rows import Object
+from p2pfs.doors.s3.shelves import Shelves, named_version, places_of
+from p2pfs.doors.s3.transaction import MAX_PLACES, Transaction
+
+Outcome = Object | S3Error | None
+"""The version that was deleted or the delete marker that was written, if any; or why nothing was done."""
+
+
+class Removal(NamedTuple):
+    """An authorized deletion of a key, or of one version."""
+
+    key: str
+    version_id: str = ""
+    wanted: Wanted = ANYTHING
+    may_bypass: bool = False
+
+    def apply(self, shelves: Shelves, bucket: str) -> Object | None:
+        """Raises S3Error."""
+        if self.version_id:
+            return shelves.delete_version(bucket, self.key, self.version_id, self.wanted, self.may_bypass)
+        return shelves.delete(bucket, self.key, self.wanted)
 
 
 def delete(asked: Asked) -> Response:
     """DeleteObject."""
     names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
     wanted = Wanted(*(asked.headers.get(name, "") for name in names))
-    mark, is_mark = remove(asked, asked.key, asked.query.get("versionId", ""), wanted)
-    headers = {} if mark is None else version_header(mark)
-    if is_mark:
+    found = _removal(asked, asked.key, named_version(asked.query), wanted).apply(asked.shelves, asked.bucket)
+    headers = {} if found is None else version_header(found)
+    if found is not None and not found.cid:
         headers["x-amz-delete-marker"] = "true"
     return Response(status=204, headers=headers)
 
 
-def remove(asked: Asked, key: str, version_id: str, wanted: Wanted) -> tuple[Object | None, bool]:
-    """Remove a key or one version; the version or mark that this is about, and whether it is a mark."""
-    shelves = asked.shelves
-    if version_id:
-        gone = shelves.delete_version(asked.bucket, key, version_id, wanted, ends_governance(asked))
-        return gone, gone is not None and not gone.cid
-    mark = shelves.delete(asked.bucket, key, wanted)
-    return mark, mark is not None
+def _removal(asked: Asked, key: str, version_id: str, wanted: Wanted) -> Removal:
+    return Removal(key, version_id, wanted, bool(version_id) and access.may_bypass_governance(asked, key, version_id))
 
 
 def ends_governance(asked: Asked) -> bool:
@@ -43,26 +60,73 @@ def ends_governance(asked: Asked) -> bool:
 
 
 def delete_many(asked: Asked) -> Response:
-    """DeleteObjects: each on its own."""
+    """DeleteObjects: each entry is authorized, and succeeds or fails, on its own."""
     access.need_some(asked, Right.STORE)
     deletion = read_delete(asked.document())
-    told: list[tuple[str, Any]] = []
-    for doomed in deletion.objects:
-        wanted = Wanted(doomed.etag, doomed.size, doomed.last_modified)
+    removals: dict[int, Removal] = {}
+    outcomes: dict[int, Outcome] = {}
+    for number, it in enumerate(deletion.objects):
         try:
-            access.need(asked, Right.STORE, "DeleteObject", asked.bucket, doomed.key, doomed.version_id)
-            mark, is_mark = remove(asked, doomed.key, doomed.version_id, wanted)
+            access.need(asked, Right.STORE, "DeleteObject", asked.bucket, check_key(it.key), it.version_id)
+            removals[number] = _removal(asked, it.key, it.version_id, Wanted(it.etag, it.size, it.last_modified))
         except S3Error as error:
-            told.append(("Error", [("Key", doomed.key), ("VersionId", doomed.version_id or None),
-                                   ("Code", error.code), ("Message", error.message)]))
-            continue
-        except errors.P2pfsError as error:
-            told.append(("Error", [("Key", doomed.key), ("Code", "InternalError"), ("Message", str(error))]))
-            continue
-        if not deletion.is_quiet:
-            told.append(("Deleted", [
-                ("Key", doomed.key), ("VersionId", doomed.version_id or None),
-                ("DeleteMarker", True if is_mark else None),
-                ("DeleteMarkerVersionId", mark.version_id if is_mark and mark is not None else None),
-            ]))
-    return answer("DeleteResult", told)
+            outcomes[number] = error
+    try:
+        done = remove_all(asked.node, asked.shelves, asked.bucket, list(removals.values()))
+        outcomes.update(zip(removals, done, strict=True))  # keeps what was committed before an error
+    except errors.P2pfsError as error:
+        if outcomes.keys().isdisjoint(removals):
+            raise  # so the client gets a status that it retries
+        outcomes = dict.fromkeys(removals, S3Error("InternalError", str(error))) | outcomes
+    return answer("DeleteResult", [
+        _result(it, outcomes[number]) for number, it in enumerate(deletion.objects)
+        if not deletion.is_quiet or isinstance(outcomes[number], S3Error)
+    ])
+
+
+def _result(entry: Doomed, outcome: Outcome) -> tuple[str, Any]:
+    named = [("Key", entry.key), ("VersionId", entry.version_id or None)]
+    if isinstance(outcome, S3Error):
+        return "Error", [*named, ("Code", outcome.code), ("Message", outcome.message)]
+    if outcome is None or outcome.cid:
+        return "Deleted", named
+    return "Deleted", [*named, ("DeleteMarker", True), ("DeleteMarkerVersionId", outcome.version_id)]
+
+
+def remove_all(node: Node, shelves: Shelves, bucket: str, removals: Sequence[Removal]) -> Iterator[Outcome]:
+    """Apply removals in order, in as few transactions as the ledger's limits allow. Yields only committed outcomes.
+
+    A transaction that conflicts is repeated in halves, so a key that others keep writing delays only itself.
+    """
+    while len(removals) > 1:
+        transaction = Transaction(node)
+        staged = _stage(transaction, shelves, bucket, removals)
+        if transaction.commit():
+            yield from staged
+        else:
+            for half in (removals[: len(staged) // 2], removals[len(staged) // 2 : len(staged)]):
+                yield from remove_all(node, shelves, bucket, half)
+        removals = removals[len(staged) :]
+    for removal in removals:
+        yield _attempt(removal, shelves, bucket)
+
+
+def _stage(transaction: Transaction, shelves: Shelves, bucket: str, removals: Sequence[Removal]) -> list[Outcome]:
+    """The outcomes of the first removals, as many as fit."""
+    view, step = shelves.within(transaction), MAX_PLACES // 2
+    staged: list[Outcome] = []
+    for at, removal in enumerate(removals):
+        if transaction.is_full:
+            break
+        if not at % step:
+            upcoming = removals[at : at + step]
+            transaction.prefetch(place for it in upcoming for place in places_of(bucket, it.key, it.version_id))
+        staged.append(_attempt(removal, view, bucket))
+    return staged
+
+
+def _attempt(removal: Removal, shelves: Shelves, bucket: str) -> Outcome:
+    try:
+        return removal.apply(shelves, bucket)
+    except S3Error as error:
+        return error

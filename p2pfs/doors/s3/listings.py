@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from p2pfs.doors.s3 import rows
 from p2pfs.doors.s3.acls import OWNER
 from p2pfs.doors.s3.asking import Asked
+from p2pfs.doors.s3.checksums import FULL_OBJECT, algorithm_of
 from p2pfs.doors.s3.documents import Written, namer, text
 from p2pfs.doors.s3.objects import answer, iso
 from p2pfs.doors.s3.paging import Wish, page, token, wish_buckets, wish_v1, wish_v2
+from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.rows import Object
+from p2pfs.doors.s3.settings import REGION
 
 _OWNER = f"<Owner>{''.join(f'<{name}>{value}</{name}>' for name, value in OWNER)}</Owner>"
 PAGE = 1000
+OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
 Fields = Iterable[tuple[str, Any]]
 
 
@@ -24,13 +28,16 @@ def buckets(asked: Asked) -> Response:
     """ListBuckets: those that the access key may see."""
     wish = wish_buckets(asked.query)
     found, after = [], wish.marker
-    while some := asked.shelves.buckets(after):
+    is_here = asked.query.get("bucket-region", "") in ("", REGION)
+    while is_here and (some := asked.shelves.buckets(after)):
         found += [it for it in some if it.name.startswith(wish.prefix) and asked.only_bucket in ("", it.name)]
         after = some[-1].name
     shown = found[: wish.max_entries]
     return answer("ListAllMyBucketsResult", [
         ("Owner", OWNER),
-        ("Buckets", [("Bucket", [("Name", it.name), ("CreationDate", iso(it.at))]) for it in shown]),
+        ("Buckets", [
+            ("Bucket", [("Name", it.name), ("CreationDate", iso(it.at)), ("BucketRegion", REGION)]) for it in shown
+        ]),
         ("ContinuationToken", token(shown[-1].name) if shown and len(found) > len(shown) else None),
         ("Prefix", wish.prefix or None),
     ])
@@ -40,11 +47,11 @@ def objects(asked: Asked) -> Response:
     """ListObjects, version 1 and 2."""
     shelves, query = asked.shelves, asked.query
     shelves.bucket(asked.bucket)
-    is_second = query.get("list-type") == "2"
+    is_second = _choice(query, "list-type", "1", "2") == "2"
     wish = wish_v2(query) if is_second else wish_v1(query)
     found = page(shelves.after(rows.OBJECT, asked.bucket), wish)
     name = namer(query.get("encoding-type", ""))
-    has_owner = not is_second or query.get("fetch-owner") == "true"
+    has_owner = _choice(query, "fetch-owner", "false", "true") == "true" or not is_second
     fields = head(asked, wish, found.is_truncated)
     if is_second:
         fields += [
@@ -61,8 +68,18 @@ def objects(asked: Asked) -> Response:
     return answer("ListBucketResult", fields)
 
 
+def _choice(inputs: Mapping[str, str], name: str, *choices: str) -> str:
+    """The value of a parameter or header, in lower case; empty: it is absent. Raises S3Error InvalidArgument."""
+    value = inputs.get(name, "").lower()
+    if value and value not in map(str.lower, choices):
+        raise S3Error("InvalidArgument", f"{name} must be {' or '.join(choices)}",
+                      ArgumentName=name, ArgumentValue=inputs[name])
+    return value
+
+
 def head(asked: Asked, wish: Wish, is_truncated: bool) -> list[tuple[str, Any]]:
     """How each listing of a bucket begins."""
+    _choice(asked.headers, OPTIONAL_ATTRIBUTES, "RestoreStatus")  # which only archived objects have
     encoding = asked.query.get("encoding-type", "")
     name = namer(encoding)
     return [
@@ -80,11 +97,17 @@ def _content(it: Object, key: str, has_owner: bool) -> Written:
     # A page has a thousand of them: made of pairs, they take most of its time.
     return Written(
         f"<Contents><Key>{text(key)}</Key><LastModified>{iso(it.at)}</LastModified>"
-        f'<ETag>"{text(it.etag)}"</ETag><Size>{it.length}</Size>{_algorithm(*it.sums)}'
-        f"{_OWNER if has_owner else ''}<StorageClass>STANDARD</StorageClass></Contents>"
+        f'<ETag>"{text(it.etag)}"</ETag><Size>{it.length}</Size>{checksum_fields(it)}'
+        f"{_OWNER if has_owner else ''}<StorageClass>{text(it.storage_class)}</StorageClass></Contents>"
     )
 
 
+def checksum_fields(it: Object) -> Written:
+    """ChecksumAlgorithm and ChecksumType of an object that has a checksum."""
+    return _checksum_fields(it.sums.get("type", FULL_OBJECT), *it.sums)
+
+
 @functools.lru_cache
-def _algorithm(*sums: str) -> str:
-    return next((f"<ChecksumAlgorithm>{text(name)}</ChecksumAlgorithm>" for name in sums if name != "type"), "")
+def _checksum_fields(kind: str, *names: str) -> Written:
+    name = algorithm_of(dict.fromkeys(names, ""))
+    return Written(name and f"<ChecksumAlgorithm>{name}</ChecksumAlgorithm><ChecksumType>{text(kind)}</ChecksumType>")

@@ -6,18 +6,30 @@ those of one file.
 
 from __future__ import annotations
 
-import base64
 import os
 import re
 from collections.abc import Mapping
+from urllib.parse import quote
+
+from werkzeug.http import parse_date
 
 from p2pfs.core.ledger import ABSENT, THERE, Change, Place
-from p2pfs.doors.s3 import locking, rows
+from p2pfs.doors.s3 import locking, part_checksums, rows, sealing
 from p2pfs.doors.s3.acls import OWNER
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.checksums import ALGORITHMS, COMPOSITE, Part, combine, etag
+from p2pfs.doors.s3.checksums import (
+    ALGORITHM,
+    ALGORITHMS,
+    PREFIX,
+    TYPE,
+    algorithm_of,
+    elements,
+    elements_with_type,
+    encode,
+    etag,
+)
 from p2pfs.doors.s3.conditions import write_check
-from p2pfs.doors.s3.copying import SOURCE, source, take
+from p2pfs.doors.s3.copying import SOURCE, checksums_of, source, source_headers, take
 from p2pfs.doors.s3.documents import MOST_PARTS, ChosenPart, read_complete
 from p2pfs.doors.s3.objects import answer, check_length, describe, iso, keep, key_headers, version_header
 from p2pfs.doors.s3.refusals import S3Error
@@ -27,22 +39,16 @@ from p2pfs.doors.s3.sealing import CustomerKey, check_key, read_key
 
 LEAST_PART_BYTES = 5 * 1024 * 1024
 _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
-CHECKSUM = "x-amz-checksum-"
-ALGORITHM, KIND = f"{CHECKSUM}algorithm", f"{CHECKSUM}type"
+_UPLOAD_ID = re.compile("[0-9a-f]{14}")
 SIZE = "x-amz-mp-object-size"
+INITIATED = "x-amz-if-match-initiated-time"
 
 
 def begin(asked: Asked) -> Response:
     """CreateMultipartUpload."""
     described = describe(asked, asked.headers)
     locking.check_bucket(asked.shelves.bucket(asked.bucket), described.lock)
-    sums = {}
-    if name := asked.headers.get(ALGORITHM, "").upper():
-        if name not in ALGORITHMS:
-            raise S3Error("InvalidRequest", f"{ALGORITHM} {name} is not one of {', '.join(ALGORITHMS)}")
-        sums = {name: "", "type": asked.headers.get(KIND, ALGORITHMS[name].types[0]).upper()}
-        if sums["type"] not in ALGORITHMS[name].types:
-            raise S3Error("InvalidRequest", f"{name} is never {sums['type']}")
+    sums = part_checksums.declared(asked.headers)
     number, key = int.from_bytes(os.urandom(7), "big"), read_key(asked.headers)
     upload = described.but(
         key=asked.key, at=asked.node.stamp_ms(), id=number, sums=sums, seal=key.mark() if key else {}
@@ -51,7 +57,7 @@ def begin(asked: Asked) -> Response:
     bucket = rows.bucket_place(asked.bucket)
     if asked.node.change(Change(((place, upload.value()),), ((bucket, THERE), (place, ABSENT)))) == bucket:
         raise S3Error("NoSuchBucket", BucketName=asked.bucket)
-    headers = {**({ALGORITHM: name, KIND: sums["type"]} if sums else {}), **key_headers(key)}
+    headers = {**({ALGORITHM: algorithm_of(sums), TYPE: sums["type"]} if sums else {}), **key_headers(key)}
     return answer("InitiateMultipartUploadResult", [
         ("Bucket", asked.bucket), ("Key", asked.key), ("UploadId", upload_id(number)),
     ], headers)
@@ -61,40 +67,48 @@ def put_part(asked: Asked) -> Response:
     """UploadPart, and UploadPartCopy."""
     part = Object("", 0, asked.node.stamp_ms(), _part_number(asked))
     place, upload = _find(asked)
-    key = read_key(asked.headers)
+    key, declared = read_key(asked.headers), algorithm_of(upload.sums)
     check_key(upload.seal, key)
     if SOURCE in asked.headers:
-        return _copy_part(asked, place, part, key)
-    payload = asked.payload("MD5")
+        return _copy_part(asked, place, part, key, declared)
+    payload = asked.payload("MD5", declared or "MD5")
+    part_checksums.check_declared(upload, asked.headers, payload.sent, "InvalidRequest")
     check_length(asked.headers, payload)
     part = keep(asked, payload, part, key)
-    _write_part(asked, place, part)
-    headers = {ALGORITHMS[name].header: value for name, value in part.sums.items()}
+    # A client returns what it is told, and need not send its key along unless the upload declared an algorithm.
+    name = declared or (payload.algorithm.name if payload.algorithm and key is None else "")
+    sums = {name: encode(payload.digests[name])} if name else {}
+    _write_part(asked, place, part_checksums.with_sums(part, sums, key))
+    headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
     return Response(status=200, headers={"ETag": f'"{part.etag}"', **headers, **key_headers(key)})
 
 
-def _copy_part(asked: Asked, place: Place, part: Object, key: CustomerKey | None) -> Response:
+def _copy_part(asked: Asked, place: Place, part: Object, key: CustomerKey | None, algorithm: str) -> Response:
     _, found = source(asked)
-    text = asked.headers.get(f"{SOURCE}-range")
-    start, stop = 0, found.length
-    if text:
-        match = _RANGE.fullmatch(text)
-        if match is None or not int(match[1]) <= int(match[2]):
-            raise S3Error("InvalidArgument", f"{SOURCE}-range is written bytes=FIRST-LAST",
-                          ArgumentName=f"{SOURCE}-range", ArgumentValue=text)
-        if int(match[2]) >= found.length:
-            raise S3Error("InvalidRange", ActualObjectSize=str(found.length), RangeRequested=text)
-        start, stop = int(match[1]), int(match[2]) + 1
-    if (start, stop) != (0, found.length) or "-" in found.etag or found.seal or key is not None:
-        part = take(asked, found, start, stop, part, key)  # for its MD5 is new, or its key
+    span = _source_range(asked.headers, found.length)
+    if len(span) != found.length or "-" in found.etag or found.seal or key is not None:
+        part, sums = take(asked, found, span, part, key, algorithm)  # for its MD5 is new, or its key
     else:
         part = part.but(
             cid=found.cid, size=found.size, blocks=found.blocks, replicas=found.replicas, etag=found.etag
         )
-    _write_part(asked, place, part)
-    return answer(
-        "CopyPartResult", [("LastModified", iso(part.at)), ("ETag", f'"{part.etag}"')], key_headers(key)
-    )
+        sums = checksums_of(asked, found, None, [algorithm] if algorithm else [])
+    _write_part(asked, place, part_checksums.with_sums(part, sums, key))
+    return answer("CopyPartResult", [
+        ("LastModified", iso(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
+    ], {**key_headers(key), **source_headers(found)})
+
+
+def _source_range(headers: Mapping[str, str], length: int) -> range:
+    name = f"{SOURCE}-range"
+    if not (text := headers.get(name)):
+        return range(length)
+    match = _RANGE.fullmatch(text)
+    if match is None or not int(match[1]) <= int(match[2]):
+        raise S3Error("InvalidArgument", f"{name} is written bytes=FIRST-LAST", ArgumentName=name, ArgumentValue=text)
+    if int(match[2]) >= length:
+        raise S3Error("InvalidRange", ActualObjectSize=str(length), RangeRequested=text)
+    return range(int(match[1]), int(match[2]) + 1)
 
 
 def _write_part(asked: Asked, upload: Place, part: Object) -> None:
@@ -106,16 +120,19 @@ def _write_part(asked: Asked, upload: Place, part: Object) -> None:
 
 def complete(asked: Asked) -> Response:
     """CompleteMultipartUpload."""
-    chosen = read_complete(asked.document(without=CHECKSUM))  # which are the object's
+    chosen = read_complete(asked.document(without=PREFIX))  # which are the object's
     try:
         place, upload = _find(asked)
     except S3Error:
         if (written := _completed(asked)) is None:
             raise
+        _check_size(asked.headers, written.length)
+        part_checksums.verify_again(asked.headers, written)
         return _tell_completed(asked, written)
     parts = _chosen(chosen, {it.id: it for it in _parts(asked, place)})
-    shelves, check, sums = asked.shelves, write_check(asked.headers, asked.key), _sums(upload, parts)
-    _check_whole(asked.headers, sums, sum(it.length for it in parts))
+    shelves, check = asked.shelves, write_check(asked.headers, asked.key)
+    _check_size(asked.headers, sum(it.length for it in parts))
+    sums, part_sums = part_checksums.verify(asked, upload, chosen, parts, _optional_key(asked, upload))
     sizes = rows.packed([it.length for it in parts])
     if upload.seal and not sizes:
         raise S3Error("InvalidRequest", "With a key of the client's, parts have to be of fewer different sizes")
@@ -123,7 +140,7 @@ def complete(asked: Asked) -> Response:
     new = upload.but(
         at=asked.node.stamp_ms(), cid=composed["cid"], size=composed["size"], blocks=composed["blocks"],
         replicas=composed["replicas"], etag=etag([bytes.fromhex(it.etag) for it in parts]),
-        parts=sizes, sums=sums, part_sums=_part_sums(sums, parts), upload=place.version,
+        parts=sizes, sums=sums, part_sums=part_sums, upload=place.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )
     written = shelves.put(asked.bucket, new, check)
@@ -139,12 +156,23 @@ def _completed(asked: Asked) -> Object | None:
 
 
 def _tell_completed(asked: Asked, written: Object) -> Response:
+    path = quote(asked.key if asked.address.is_by_host else f"{asked.bucket}/{asked.key}")
     return answer("CompleteMultipartUploadResult", [
-        ("Location", asked.request.base_url), ("Bucket", asked.bucket), ("Key", asked.key),
-        ("ETag", f'"{written.etag}"'),
-        *((f"Checksum{name}", value) for name, value in written.sums.items() if name in ALGORITHMS),
-        ("ChecksumType", written.sums.get("type")),
+        ("Location", f"{asked.request.scheme}://{asked.headers.get('host', '')}/{path}"), ("Bucket", asked.bucket),
+        ("Key", asked.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
     ], version_header(written))
+
+
+def _optional_key(asked: Asked, upload: Object) -> CustomerKey | None:
+    """The upload's key, if the request has one. Raises S3Error for another key.
+
+    botocore encodes the key and adds its MD5 only for some operations. Without the MD5 it counts as absent.
+    """
+    if f"{sealing.NAMES}key-md5" not in asked.headers:
+        return None
+    key = read_key(asked.headers)
+    check_key(upload.seal, key)
+    return key
 
 
 def _chosen(chosen: list[ChosenPart], there: dict[int, Object]) -> list[Object]:
@@ -162,34 +190,24 @@ def _chosen(chosen: list[ChosenPart], there: dict[int, Object]) -> list[Object]:
     return found
 
 
-def _sums(upload: Object, parts: list[Object]) -> dict[str, str]:
-    """The checksum of the whole, where each part came with one of its kind."""
-    name = next((it for it in upload.sums if it != "type"), next(iter(parts[0].sums), ""))
-    if not name or not all(name in it.sums for it in parts):
-        return {}
-    kind = upload.sums.get("type", COMPOSITE if COMPOSITE in ALGORITHMS[name].types else ALGORITHMS[name].types[0])
-    digests = [Part(base64.b64decode(it.sums[name]), it.size) for it in parts]
-    return {name: combine(ALGORITHMS[name], kind, digests), "type": kind}
-
-
-def _part_sums(sums: dict[str, str], parts: list[Object]) -> list[str]:
-    """The checksums of the parts, where the whole has one and they fit into a row."""
-    found = [it.sums[name] for name in sums if name in ALGORITHMS for it in parts]
-    return found if sum(map(len, found)) <= rows.MOST_PART_SUMS else []
-
-
-def _check_whole(headers: Mapping[str, str], sums: dict[str, str], size: int) -> None:
-    """Go on only if the parts make what the client says. Raises S3Error BadDigest, InvalidRequest."""
-    for name, row in ALGORITHMS.items():
-        if headers.get(row.header, sums.get(name)) != sums.get(name):
-            raise S3Error("BadDigest", f"{row.header} is not that of the object, which is {sums.get(name)}")
+def _check_size(headers: Mapping[str, str], size: int) -> None:
     if headers.get(SIZE, str(size)) != str(size):
         raise S3Error("InvalidRequest", f"{SIZE} is not the sum of the parts, which is {size}")
 
 
 def abort(asked: Asked) -> Response:
     """AbortMultipartUpload."""
-    place, _ = _find(asked)
+    initiated = parse_date(asked.headers.get(INITIATED))
+    if initiated is None and INITIATED in asked.headers:
+        raise S3Error("InvalidArgument", f"{INITIATED} must be an HTTP date", ArgumentName=INITIATED)
+    try:
+        place, upload = _find(asked)
+    except S3Error as error:
+        if initiated is None or error.code != "NoSuchUpload":
+            raise
+        return Response(status=204)
+    if initiated not in (None, upload.modified):
+        raise S3Error("PreconditionFailed", Condition=INITIATED)
     _clear(asked, place)
     return Response(status=204)
 
@@ -207,7 +225,8 @@ def _clear(asked: Asked, place: Place) -> None:
 
 def parts(asked: Asked) -> Response:
     """ListParts."""
-    place, _ = _find(asked)
+    place, upload = _find(asked)
+    key = _optional_key(asked, upload)
     after = whole(asked.query.get("part-number-marker") or "0", "part-number-marker")
     most = min(whole(asked.query.get("max-parts") or "1000", "max-parts"), 1000)
     found = [it for it in _parts(asked, place) if it.id > after]
@@ -215,12 +234,20 @@ def parts(asked: Asked) -> Response:
     return answer("ListPartsResult", [
         ("Bucket", asked.bucket), ("Key", asked.key), ("UploadId", upload_id(place.version)),
         ("PartNumberMarker", after), ("NextPartNumberMarker", shown[-1].id if shown else 0), ("MaxParts", most),
-        ("IsTruncated", len(found) > most), ("Initiator", OWNER), ("Owner", OWNER), ("StorageClass", "STANDARD"),
+        ("IsTruncated", len(found) > most), ("Initiator", OWNER), ("Owner", OWNER), *upload_fields(upload),
         *(("Part", [
             ("PartNumber", it.id), ("LastModified", iso(it.at)), ("ETag", f'"{it.etag}"'), ("Size", it.length),
-            *((f"Checksum{name}", value) for name, value in it.sums.items()),
+            *elements(part_checksums.known_sums(it, key)),
         ]) for it in shown),
     ])
+
+
+def upload_fields(upload: Object) -> list[tuple[str, str | None]]:
+    """What ListParts and ListMultipartUploads report of how an upload was created."""
+    return [
+        ("StorageClass", upload.storage_class), ("ChecksumAlgorithm", algorithm_of(upload.sums) or None),
+        ("ChecksumType", upload.sums.get("type")),
+    ]
 
 
 # --- what is found by the query ------------------------------------------------------------------------
@@ -232,10 +259,7 @@ def _upload_place(asked: Asked, number: int) -> Place:
 def _find(asked: Asked) -> tuple[Place, Object]:
     """The upload that a request names. Raises S3Error NoSuchUpload."""
     text = asked.query.get("uploadId", "")
-    try:
-        place = _upload_place(asked, int(text, 16) if len(text) == 14 else 0)
-    except ValueError:
-        raise S3Error("NoSuchUpload", UploadId=text) from None
+    place = _upload_place(asked, upload_number(text))
     _, (found,) = asked.shelves.bucket_and(asked.bucket, place)
     if found is None:
         raise S3Error("NoSuchUpload", UploadId=text)
@@ -256,6 +280,11 @@ def upload_id(number: int) -> str:
     return f"{number:014x}"
 
 
+def upload_number(text: str) -> int:
+    """The inverse of `upload_id`; 0, which is before all uploads, for any other text."""
+    return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
+
+
 def _part_number(asked: Asked) -> int:
     number = whole(asked.query.get("partNumber", ""), "partNumber")
     if not 1 <= number <= MOST_PARTS:
@@ -265,6 +294,6 @@ def _part_number(asked: Asked) -> int:
 
 def whole(text: str, name: str) -> int:
     """Of a parameter. Raises S3Error InvalidArgument."""
-    if not (text.isascii() and text.isdigit() and len(text) < 10):
+    if not (text.isascii() and text.isdigit() and len(text) <= 10):
         raise S3Error("InvalidArgument", f"{name} is a whole number", ArgumentName=name, ArgumentValue=text)
     return int(text)

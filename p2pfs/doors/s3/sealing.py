@@ -2,7 +2,7 @@
 
 Nodes see what they see of `p2pfs-cli store --encrypt`: each part of an object is a sealed stream (docs/ENCRYPTION.md)
 under the client's key. So the ETag is of the sealed bytes, and no checksum of the plain ones is kept: either would tell
-who knows a file that it is here.
+who knows a file that it is here. Until an upload is completed, the checksums of its parts are kept encrypted.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ NAMES = "x-amz-server-side-encryption-customer-"
 OF_SOURCE = "x-amz-copy-source-server-side-encryption-customer-"
 """The same, of the object that is copied."""
 _CHECK = b"p2pfs 1 s3 customer key"
+_MASK = b"p2pfs 1 s3 part checksum "
 _CHECK_BYTES = 16
 
 
@@ -49,6 +50,14 @@ class CustomerKey(NamedTuple):
     def has_made(self, mark: Mapping[str, Any]) -> bool:
         """Is the mark one of this key?"""
         return hmac.compare_digest(self._check(bytes.fromhex(mark["salt"])), mark["check"])
+
+    def mask(self, mark: Mapping[str, Any], sums: Mapping[str, str]) -> dict[str, str]:
+        """Encrypt or decrypt the checksums of a part. Its mark has a random salt, so no key stream is used twice."""
+        def masked(name: str, digest: bytes) -> str:
+            stream = hkdf(self.key, len(digest), bytes.fromhex(mark["salt"]), _MASK + name.encode())
+            return base64.b64encode(bytes(a ^ b for a, b in zip(digest, stream, strict=True))).decode()
+
+        return {name: masked(name, base64.b64decode(value)) for name, value in sums.items()}
 
     def _check(self, salt: bytes) -> str:
         return hkdf(self.key, _CHECK_BYTES, salt, _CHECK).hex()

@@ -5,21 +5,23 @@ A change names the rows that it was decided by. When somebody else was first it 
 
 from __future__ import annotations
 
+import copy
 import functools
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from p2pfs.core import buckets, locks
-from p2pfs.core.ledger import ABSENT, THERE, Change, Place, Row
+from p2pfs.core.ledger import ABSENT, LAST, THERE, Change, Place, Row
 from p2pfs.doors.node import Node
 from p2pfs.doors.s3 import locking, rows
 from p2pfs.doors.s3.conditions import ANYTHING, Wanted
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Bucket, Object, bucket_place, to_bucket, to_object, to_objects
 from p2pfs.doors.s3.small import SmallObjects
+from p2pfs.doors.s3.transaction import Transaction
 from p2pfs.doors.shelf import Shelf
 
 ATTEMPTS = 8
@@ -36,11 +38,17 @@ class Shelves:
     """Safe to use from all greenlets at once. Raises S3Error."""
 
     def __init__(self, node: Node) -> None:
-        self._node = node
+        self._node: Node | Transaction = node
         self._small = SmallObjects(node)
         self._policies: Shelf[str] = Shelf(MOST_BUCKETS)
         self._seen: Shelf[Bucket] = Shelf(MOST_BUCKETS)
         """As they were a moment ago: good for a change that says so, and is refused if it is not true any more."""
+
+    def within(self, transaction: Transaction) -> Shelves:
+        """A view for deletions that reads through a transaction, and stages its changes there."""
+        view = copy.copy(self)
+        view._node = transaction
+        return view
 
     # --- buckets -------------------------------------------------------------------------------------
 
@@ -138,13 +146,35 @@ class Shelves:
         return to_object(row), content
 
     def id_of(self, bucket: str, key: str, version_id: str) -> int:
-        """Of a version as clients know it; 0, older than all, where there is no such version."""
+        """Where a listing continues after a version, which may have been deleted. Raises S3Error InvalidArgument.
+
+        The position of a deleted null version is unknown: the listing repeats versions rather than skips them.
+        """
         if version_id != rows.NULL:
+            if not _ID.fullmatch(version_id):
+                raise S3Error("InvalidArgument", "Invalid version id specified",
+                              ArgumentName="version-id-marker", ArgumentValue=version_id)
             return _number(version_id)
         try:
             return self.object(bucket, key, version_id).id
         except S3Error:
-            return 0
+            return LAST
+
+    def history(self, bucket: str, key: str, before: int, limit: int) -> tuple[list[Object], bool]:
+        """A key's versions with smaller ids, newest first, and whether the first of them is the latest.
+
+        Both kinds of rows are read at one moment, since a deletion moves the next version from one to the other.
+        """
+        found = self._node.rows(
+            places=[Place(rows.OBJECT, bucket, key)], after=Place(rows.VERSION, bucket, key, -before), limit=limit,
+            until=key + "\0", is_old_enough=True,
+        )
+        older = to_objects(found["rows"])
+        if found["places"][0] is None:
+            marker = next(iter(self.versions(bucket, key)), None)
+            return older, marker is not None and marker.id < before
+        newest = to_object(found["places"][0])
+        return ([newest, *older], True) if newest.id < before else (older, False)
 
     def versions(self, bucket: str, key: str, before: int = 2**63) -> Iterable[Object]:
         """Those that are not in `object` rows, newest first; `before`: only with smaller ids."""
@@ -289,6 +319,19 @@ class Shelves:
 
     def _older(self, bucket: Bucket, key: str) -> Iterator[Row]:
         return (Row(it.old_place(bucket.name), it.seq, it.value()) for it in self.versions(bucket.name, key))
+
+
+def named_version(query: Mapping[str, str]) -> str:
+    """The parameter `versionId`; empty: it is absent. Raises S3Error InvalidArgument if it has no value."""
+    if query.get("versionId") == "":
+        raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
+    return query.get("versionId", "")
+
+
+def places_of(bucket: str, key: str, version_id: str) -> list[Place]:
+    """The rows in which a version is looked up first."""
+    older = [Place(rows.VERSION, bucket, key, -number)] if (number := _number(version_id)) else []
+    return [Place(rows.OBJECT, bucket, key), *older]
 
 
 def _number(version_id: str) -> int:

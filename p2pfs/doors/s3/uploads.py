@@ -10,9 +10,9 @@ from p2pfs.doors.s3.acls import OWNER
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.documents import namer
 from p2pfs.doors.s3.listings import PAGE, common_prefixes
-from p2pfs.doors.s3.multipart import upload_id, whole
+from p2pfs.doors.s3.multipart import upload_fields, upload_id, upload_number, whole
 from p2pfs.doors.s3.objects import answer, iso
-from p2pfs.doors.s3.paging import Wish, page
+from p2pfs.doors.s3.paging import Wish, is_folded, page
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.several import Kept, cut
 from p2pfs.doors.s3.shelves import Shelves
@@ -26,8 +26,9 @@ def listing(asked: Asked) -> Response:
     most = min(whole(query.get("max-uploads") or str(PAGE), "max-uploads"), PAGE)
     wish = Wish(query.get("prefix", ""), query.get("delimiter", ""), query.get("key-marker", ""), most)
     marker, rest = query.get("upload-id-marker", ""), Kept(wish.marker, [])
-    if marker and wish.marker.startswith(wish.prefix):
-        rest = Kept(wish.marker, list(islice(shelves.uploads(asked.bucket, wish.marker, _number(marker)), PAGE + 1)))
+    if marker and wish.marker.startswith(wish.prefix) and not is_folded(wish.marker, wish):
+        later = shelves.uploads(asked.bucket, wish.marker, upload_number(marker))
+        rest = Kept(wish.marker, list(islice(later, PAGE + 1)))
     found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, most)
     return answer("ListMultipartUploadsResult", [
@@ -35,20 +36,13 @@ def listing(asked: Asked) -> Response:
         ("NextKeyMarker", name(last.key) if last else None),
         ("NextUploadIdMarker", upload_id(last.id) if last and last.id else None), ("Prefix", name(wish.prefix)),
         ("Delimiter", name(wish.delimiter) or None), ("MaxUploads", most), ("IsTruncated", last is not None),
+        ("EncodingType", query.get("encoding-type") or None),
         *(("Upload", [
             ("Key", name(it.key)), ("UploadId", upload_id(it.id)), ("Initiator", OWNER), ("Owner", OWNER),
-            ("StorageClass", "STANDARD"), ("Initiated", iso(it.at)),
+            *upload_fields(it), ("Initiated", iso(it.at)),
         ]) for it, _ in shown),
         *common_prefixes(prefixes, name),
     ])
-
-
-def _number(text: str) -> int:
-    """After which upload; one that cannot be stands before all others."""
-    try:
-        return int(text, 16) if len(text) == len(upload_id(0)) else 0
-    except ValueError:
-        return 0
 
 
 def _keys_after(shelves: Shelves, bucket: str, key: str, at_once: int) -> Iterator[Kept]:

@@ -10,7 +10,7 @@ from p2pfs.doors.s3 import rows
 from p2pfs.doors.s3.acls import OWNER
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.documents import namer
-from p2pfs.doors.s3.listings import PAGE, Fields, common_prefixes, head
+from p2pfs.doors.s3.listings import PAGE, Fields, checksum_fields, common_prefixes, head
 from p2pfs.doors.s3.objects import answer, iso
 from p2pfs.doors.s3.paging import Wish, is_folded, page, wish_versions
 from p2pfs.doors.s3.responses import Response
@@ -43,8 +43,8 @@ def _rest(shelves: Shelves, bucket: str, wish: Wish, version_id: str) -> Kept:
     key = wish.marker
     if not version_id or not key.startswith(wish.prefix) or is_folded(key, wish):
         return Kept(key, [], has_latest=False)
-    id = shelves.id_of(bucket, key, version_id)
-    return Kept(key, list(islice(shelves.versions(bucket, key, id), PAGE + 1)), has_latest=False)
+    items, has_latest = shelves.history(bucket, key, shelves.id_of(bucket, key, version_id), PAGE + 1)
+    return Kept(key, items, has_latest)
 
 
 def _keys_after(shelves: Shelves, bucket: str, key: str, at_once: int) -> Iterator[Kept]:
@@ -73,5 +73,6 @@ def _version(it: Object, key: str, is_latest: bool) -> tuple[str, Fields]:
     if not it.cid:
         return "DeleteMarker", [*fields, ("Owner", OWNER)]
     return "Version", [
-        *fields, ("ETag", f'"{it.etag}"'), ("Size", it.length), ("Owner", OWNER), ("StorageClass", "STANDARD"),
+        *fields, ("ETag", f'"{it.etag}"'), ("Size", it.length), ("Owner", OWNER), ("StorageClass", it.storage_class),
+        ("Checksum", checksum_fields(it)),
     ]

@@ -101,6 +101,11 @@ def test_digests_are_there_for_who_wants_them() -> None:
     ({"x-amz-content-sha256": "STREAMING"}, "InvalidArgument"),
     ({"x-amz-content-sha256": "STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD"}, "NotImplemented"),
     ({"x-amz-content-sha256": SIGNED}, "AccessDenied"),
+    ({"x-amz-sdk-checksum-algorithm": "CRC32"}, "InvalidRequest"),
+    ({"x-amz-sdk-checksum-algorithm": "CRC7", "x-amz-checksum-crc32": CRC32}, "InvalidRequest"),
+    ({"x-amz-checksum-algorithm": "CRC7"}, "InvalidRequest"),
+    ({"x-amz-trailer": "x-amz-checksum-crc32"}, "InvalidRequest"),
+    (headers(x_amz_trailer="x-amz-checksum-crc7"), "InvalidRequest"),
 ])
 def test_headers_that_make_no_sense(said: dict[str, str], code: str) -> None:
     with pytest.raises(S3Error) as caught:
@@ -118,6 +123,11 @@ def test_chunks_in_any_pieces(data: bytes, size: int, most: int, wanted: int, is
     crc32 = encode(zlib.crc32(data).to_bytes(4, "big"))
     body = chunked(data, size, f"x-amz-checksum-crc32:{crc32}\r\n\r\n")
     assert read_all(Payload(Dripping(body, most), said), wanted) == data
+
+
+def test_the_unsigned_trailer_of_minio_go() -> None:
+    body = chunked(DATA, trailer=f"x-amz-checksum-crc32:{CRC32}\n\r\n\r\n")
+    assert read_all(Payload(io.BytesIO(body), headers())) == DATA
 
 
 def test_older_boto3_without_credentials_does_not_say_that_it_sends_chunks() -> None:
@@ -141,6 +151,15 @@ def test_older_boto3_without_credentials_does_not_say_that_it_sends_chunks() -> 
     (DATA * 1000, headers(), "IncompleteBody"),
     (b"3\r\nabcd\r\n", headers(), "InvalidRequest"),
     (b"-3\r\nabc\r\n", headers(), "InvalidRequest"),
+    (chunked(DATA).replace(b"\r\n", b"\n", 1), headers(), "InvalidRequest"),
+    (chunked(DATA).replace(b"\r\n0\r\n", b"\n0\r\n"), headers(), "InvalidRequest"),
+    (chunked(DATA).replace(b"\r\n", b";chunk-signature=%s\r\n" % (b"0" * 64), 1), headers(), "InvalidRequest"),
+    (chunked(DATA)[:-2], headers(), "MalformedTrailerError"),
+    (chunked(DATA) + b"\r\n", headers(), "MalformedTrailerError"),
+    (chunked(DATA, trailer=f"x-amz-checksum-crc32:AAAAAA==\r\nx-amz-checksum-crc32:{CRC32}\r\n\r\n"), headers(),
+     "MalformedTrailerError"),
+    (chunked(DATA), headers(x_amz_checksum_crc32="AAAAAA=="), "BadDigest"),
+    (chunked(DATA), headers(x_amz_checksum_md5=md5(b"")), "BadDigest"),
 ])
 def test_chunks_that_are_none(body: bytes, said: dict[str, str], code: str) -> None:
     assert code_of(body, said) == code

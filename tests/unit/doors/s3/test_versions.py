@@ -40,13 +40,16 @@ class Shelves:
     def versions(self, bucket: str, key: str, before: int = 1 << 63) -> Iterable[Object]:
         return (it for it in self.kept[key][1:] if it.id < before)
 
+    def history(self, bucket: str, key: str, before: int, limit: int) -> tuple[list[Object], bool]:
+        return list(self.versions(bucket, key, before))[:limit], False
+
     def id_of(self, bucket: str, key: str, version_id: str) -> int:
         return 1 if version_id == rows.NULL else int(version_id, 16)
 
 
 def ask(shelves: Shelves, **query: str) -> ElementTree.Element:
     words = {name.replace("_", "-"): text for name, text in query.items()}
-    asked = SimpleNamespace(shelves=shelves, bucket="b", query=words)
+    asked = SimpleNamespace(shelves=shelves, bucket="b", query=words, headers={})
     return ElementTree.fromstring(cast(bytes, versions.listing(cast(Asked, asked)).content))
 
 

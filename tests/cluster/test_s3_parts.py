@@ -1,0 +1,205 @@
+"""Checksums, storage classes and inputs of multipart uploads, copies, listings and deletions, on real nodes."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import random
+import zlib
+from collections.abc import Iterator, Mapping
+from datetime import datetime
+
+import pytest
+from werkzeug.http import http_date
+
+from kit import s3
+from kit.cluster import Cluster
+from kit.s3 import Answer, Door
+
+BIG, SMALL = random.Random(1).randbytes(5 * 1024 * 1024), b"the end"
+CRC32, SHA256, TYPE, ALGORITHM = (f"x-amz-checksum-{it}" for it in ("crc32", "sha256", "type", "algorithm"))
+SOURCE, CLASS = "x-amz-copy-source", "x-amz-storage-class"
+FULL = {ALGORITHM: "CRC32", TYPE: "FULL_OBJECT"}
+WRONG = "AAAAAA=="
+
+
+def b64(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def crc(data: bytes) -> bytes:
+    return zlib.crc32(data).to_bytes(4, "big")
+
+
+def customer_key(key: bytes) -> dict[str, str]:
+    values = {"algorithm": "AES256", "key": b64(key), "key-md5": b64(hashlib.md5(key).digest())}
+    return {f"x-amz-server-side-encryption-customer-{name}": value for name, value in values.items()}
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, list[int]]]:
+    with s3.serving(tmp_path_factory.mktemp("parts")) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def door(served: tuple[Cluster, list[int]]) -> Door:
+    door = Door(served[1])
+    assert door("PUT", "/parts").status == 200
+    assert door("PUT", "/parts/small", SMALL).status == 200
+    return door
+
+
+class Upload:
+    """A multipart upload to the bucket `parts`."""
+
+    def __init__(self, door: Door, key: str, headers: Mapping[str, str] = {}) -> None:
+        self.door, self.path = door, f"/parts/{key}"
+        self.query = {"uploadId": door("POST", self.path, b"", {"uploads": ""}, headers).texts("UploadId")[0]}
+
+    def part(self, number: int, data: bytes = b"", headers: Mapping[str, str] = {}) -> Answer:
+        return self.door("PUT", self.path, data, {**self.query, "partNumber": str(number)}, headers)
+
+    def complete(self, *sums: str, headers: Mapping[str, str] = {}) -> Answer:
+        """With one part for each CRC32; an empty one is left out."""
+        parts = "".join(
+            f"<Part><PartNumber>{number}</PartNumber>{it and f'<ChecksumCRC32>{it}</ChecksumCRC32>'}</Part>"
+            for number, it in enumerate(sums, 1)
+        )
+        body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
+        return self.door("POST", self.path, body, self.query, headers)
+
+
+def test_a_composite_checksum_may_lack_its_number_of_parts(door: Door) -> None:
+    upload, right = Upload(door, "a b?é", {ALGORITHM: "CRC32"}), b64(crc(crc(SMALL)))
+    assert upload.part(1, SMALL, {CRC32: b64(crc(SMALL))}).status == 200
+    for headers in ({CRC32: WRONG}, {CRC32: f"{right}-2"}, {CRC32: right, TYPE: "FULL_OBJECT"},
+                    {SHA256: b64(b"x" * 32)}, {CRC32: right, SHA256: b64(b"x" * 32)}):
+        assert upload.complete("", headers=headers).outcome == (400, "BadDigest"), headers
+    assert upload.complete(WRONG).outcome == (400, "InvalidPart")
+    done = upload.complete(b64(crc(SMALL)), headers={CRC32: right})
+    assert done.texts("ChecksumCRC32") == [f"{right}-1"]
+    assert done.texts("Location")[0].endswith("/parts/a%20b%3F%C3%A9")
+    assert upload.complete("", headers={CRC32: right}).status == 200
+    assert upload.complete("", headers={CRC32: WRONG}).outcome == (400, "BadDigest")
+
+
+@pytest.mark.parametrize("declared", [FULL, {}], ids=["declared", "undeclared"])
+@pytest.mark.parametrize("span", ["", "bytes=4-6"])
+def test_full_object_checksums_of_parts_that_have_none(door: Door, declared: dict[str, str], span: str) -> None:
+    upload, last = Upload(door, "full", declared), SMALL[4:] if span else SMALL
+    assert upload.part(1, BIG).status == 200
+    copied = upload.part(2, headers={SOURCE: "parts/small", f"{SOURCE}-range": span})
+    assert copied.texts("ChecksumCRC32") == ([b64(crc(last))] if declared else [])
+    assert upload.complete("", "", headers={CRC32: WRONG}).outcome == (400, "BadDigest")
+    assert upload.complete("", WRONG).outcome == (400, "InvalidPart")
+    assert upload.complete("", "", headers={CRC32: b64(crc(BIG + last))}).status == 200
+    head = door("HEAD", upload.path, headers={"x-amz-checksum-mode": "ENABLED"})
+    assert (head.headers[CRC32], head.headers[TYPE]) == (b64(crc(BIG + last)), "FULL_OBJECT")
+
+
+def test_a_part_has_the_algorithm_of_its_upload(door: Door) -> None:
+    upload = Upload(door, "other", FULL)
+    for headers in ({SHA256: b64(hashlib.sha256(SMALL).digest())}, {TYPE: "COMPOSITE"}, {ALGORITHM: "SHA1"}):
+        assert upload.part(1, SMALL, headers).outcome == (400, "InvalidRequest")
+    listed = door("GET", upload.path, query=upload.query)
+    assert (listed.texts("ChecksumAlgorithm"), listed.texts("PartNumber")) == (["CRC32"], [])
+    for headers in ({TYPE: "FULL_OBJECT"}, {ALGORITHM: "SHA1", TYPE: "FULL_OBJECT"}, {ALGORITHM: "CRC7"}):
+        assert door("POST", upload.path, b"", {"uploads": ""}, headers).outcome == (400, "InvalidRequest")
+
+
+def test_checksums_of_an_encrypted_upload_are_verified_and_not_kept(door: Door) -> None:
+    key, right = customer_key(b"k" * 32), b64(crc(SMALL))
+    upload = Upload(door, "sealed", FULL | key)
+    assert upload.part(1, SMALL, key | {CRC32: WRONG}).outcome == (400, "BadDigest")
+    assert upload.part(1, SMALL, key).headers[CRC32] == right
+    assert door("GET", upload.path, query=upload.query).texts("ChecksumCRC32") == []
+    assert door("GET", upload.path, query=upload.query, headers=key).texts("ChecksumCRC32") == [right]
+    assert upload.complete(right).outcome == (400, "InvalidRequest")
+    assert upload.complete("", headers=customer_key(b"x" * 32)).outcome == (400, "InvalidRequest")
+    assert upload.complete(WRONG, headers=key).outcome == (400, "InvalidPart")
+    assert upload.complete(right, headers=key | {CRC32: WRONG}).outcome == (400, "BadDigest")
+    assert upload.complete(right, headers=key | {CRC32: right}).status == 200
+    found = door("GET", upload.path, headers=key | {"x-amz-checksum-mode": "ENABLED"})
+    assert (found.body, found.headers[CRC32]) == (SMALL, None)
+
+
+def test_a_copy_gets_the_checksum_that_it_asks_for(door: Door) -> None:
+    digest = b64(hashlib.sha256(SMALL).digest())
+    assert door("PUT", "/parts/summed", SMALL, headers={CRC32: b64(crc(SMALL))}).status == 200
+    copied = door("PUT", "/parts/summed", headers={SOURCE: "parts/summed", ALGORITHM: "SHA256"})
+    assert copied.texts("ChecksumSHA256") == [digest]
+    head = door("HEAD", "/parts/summed", headers={"x-amz-checksum-mode": "ENABLED"})
+    assert (head.headers[SHA256], head.headers[CRC32]) == (digest, None)
+
+
+@pytest.mark.parametrize(("headers", "body", "code"), [
+    ({SOURCE: "parts/small%ff"}, b"", "InvalidArgument"),
+    ({SOURCE: "parts/small?partNumber=1"}, b"", "InvalidArgument"),
+    ({SOURCE: "parts/small?versionId="}, b"", "InvalidArgument"),
+    ({SOURCE: "parts/small?versionId=null&acl"}, b"", "InvalidArgument"),
+    ({SOURCE: "parts/" + "k" * 1025}, b"", "KeyTooLongError"),
+    ({SOURCE: "parts/small%00"}, b"", "NoSuchKey"),
+    ({}, b"body", "InvalidRequest"),
+    ({ALGORITHM: "CRC7"}, b"", "InvalidRequest"),
+    ({"x-amz-object-annotation-directive": "REPLACE"}, b"", "InvalidArgument"),
+    ({"x-amz-source-expected-bucket-owner": "123456789012"}, b"", "AccessDenied"),
+])
+def test_copies_that_are_refused(door: Door, headers: dict[str, str], body: bytes, code: str) -> None:
+    assert door("PUT", "/parts/never", body, headers={SOURCE: "parts/small"} | headers).outcome[1] == code
+    assert door("HEAD", "/parts/never").status == 404
+
+
+def test_bad_values_are_refused(door: Door) -> None:
+    parts = {"x-amz-object-attributes": "ObjectParts"}
+    for method, path, query, headers in (
+        ("GET", "/parts", {"list-type": "3"}, {}),
+        ("GET", "/parts", {"list-type": "2", "fetch-owner": "x"}, {}),
+        ("GET", "/parts", {}, {"x-amz-optional-object-attributes": "Colour"}),
+        ("GET", "/parts", {"versions": "", "key-marker": "a", "version-id-marker": "x"}, {}),
+        ("GET", "/parts/small", {"attributes": ""}, parts | {"x-amz-max-parts": "9" * 5000}),
+        ("GET", "/parts/small", {"attributes": ""}, parts | {"x-amz-part-number-marker": "-1"}),
+        ("DELETE", "/parts/small", {"versionId": ""}, {}),
+    ):
+        assert door(method, path, b"", query, headers).outcome == (400, "InvalidArgument"), (query, headers)
+    for odd in ("\0", "\U0010ffff" * 200, "²", "-" + "0" * 13):
+        for query in (
+            {"prefix": odd, "marker": odd, "delimiter": odd},
+            {"uploads": "", "key-marker": odd, "upload-id-marker": odd},
+            {"versions": "", "key-marker": odd, "version-id-marker": "null"},
+        ):
+            assert door("GET", "/parts", query=query).status in (200, 400), query
+        assert door("GET", "/parts/small", query={"uploadId": odd}).status in (400, 404)
+
+
+def test_buckets_by_region(door: Door) -> None:
+    assert "parts" in door("GET", "/", query={"bucket-region": "p2pfs"}).texts("}Name")
+    assert door("GET", "/", query={"bucket-region": "eu-west-1"}).texts("}Name") == []
+
+
+def test_an_abort_on_condition(door: Door) -> None:
+    upload, name = Upload(door, "aborted"), "x-amz-if-match-initiated-time"
+    (initiated,) = door("GET", "/parts", query={"uploads": "", "prefix": "aborted"}).texts("Initiated")
+    right = http_date(datetime.fromisoformat(initiated))
+    for value, status in (("soon", 400), (http_date(0), 412), (right, 204), (right, 204)):
+        assert door("DELETE", upload.path, b"", upload.query, {name: value}).status == status
+    assert upload.part(1, SMALL).outcome == (404, "NoSuchUpload")
+
+
+def test_each_entry_of_delete_objects_has_its_own_result(served: tuple[Cluster, list[int]], door: Door) -> None:
+    assert door("PUT", "/bulk", headers={"x-amz-bucket-object-lock-enabled": "true"}).status == 200
+    held = door("PUT", "/bulk/held", b"x", headers={"x-amz-object-lock-legal-hold": "ON"}).headers["x-amz-version-id"]
+    first, second = (door("PUT", "/bulk/twice", b"x").headers["x-amz-version-id"] for _ in range(2))
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::bulk/kept"}
+    here = Door(served[1][:1])  # a policy holds at once only where it was put
+    assert here("PUT", "/bulk", json.dumps({"Statement": [denial]}).encode(), {"policy": ""}).status == 204
+    entries = [
+        f"<Key>held</Key><VersionId>{held}</VersionId>", "<Key>held</Key><Size>2</Size>", "<Key>kept</Key>",
+        f"<Key>{'k' * 1025}</Key>", *(f"<Key>twice</Key><VersionId>{it}</VersionId>" for it in (second, first, second)),
+    ]
+    body = f"<Delete>{''.join(f'<Object>{it}</Object>' for it in entries)}</Delete>".encode()
+    result = here("POST", "/bulk", body, {"delete": ""})
+    assert result.texts("Code") == ["AccessDenied", "PreconditionFailed", "AccessDenied", "KeyTooLongError"]
+    assert len(result.texts("Deleted")) == 3
+    assert door("GET", "/bulk", query={"versions": ""}).texts("}VersionId") == [held]
