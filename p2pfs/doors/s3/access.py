@@ -1,5 +1,5 @@
-"""May who asks do that? An access key's role says what it may. ACLs and the bucket's policy allow more, also to those
-who have no key; and a policy may forbid what a role allows.
+"""Authorization of S3 requests. An access key's role grants permissions; ACLs and the bucket's policy grant more, also
+to anonymous callers; a Deny in the policy overrides all of them.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ from dataclasses import replace
 from p2pfs.core.rights import Right
 from p2pfs.doors.s3 import acls, locking, policies
 from p2pfs.doors.s3.asking import Asked
+from p2pfs.doors.s3.policy_actions import BUCKET_CHANGES
+from p2pfs.doors.s3.policy_context import Check, decide_for, upload_tags
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Bucket, Object
 
@@ -25,30 +27,43 @@ OF_VERSIONS = frozenset((
     "DeleteObject", "DeleteObjectTagging",
 ))
 """These have other names where a version is named."""
-OF_ROLES = frozenset(("ListAllMyBuckets", "CreateBucket"))
-"""No policy or ACL allows these, nor what takes the role admin."""
+OF_ROLES = BUCKET_CHANGES | {"ListAllMyBuckets"}
+"""No policy or ACL allows these."""
+BY_NAME = frozenset(("BypassGovernanceRetention", "PutObjectLegalHold"))
+"""These end locks: they take the role admin, or an Allow that lists them without a wildcard."""
 ON_POLICY = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"))
-"""No policy forbids these to who administers: else nobody could take it back."""
+"""No policy denies these to an admin key, or a mistake could not be undone."""
 
 
 def need(asked: Asked, right: Right, action: str, bucket: str, key: str = "", version_id: str = "") -> None:
-    """Go on only if who asks may do this there. Raises S3Error.
+    """Check one permission; `right` is what a role needs for it. Raises S3Error.
 
-    A policy that forbids something holds at every door a second after it was written.
+    A Deny holds at every gateway a second after it was written.
     """
     if asked.headers.get(EXPECTED_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{EXPECTED_OWNER}: all buckets are of {acls.OWNER_ID}")
+    _authorize(_check(asked, action, bucket, key, version_id), right)
+
+
+def _check(asked: Asked, action: str, bucket: str, key: str, version_id: str) -> Check:
     if version_id and action in OF_VERSIONS:
         action = action.replace("Object", "ObjectVersion")
-    lacking = asked.lack(right, bucket)
+    return Check(asked, action, bucket, key, version_id)
+
+
+def _authorize(check: Check, right: Right) -> None:
+    asked, action = check.asked, check.action
+    lacking = asked.lack(right, check.bucket)
     if lacking is None:
-        policy = asked.shelves.policy(bucket) if bucket and action not in ON_POLICY else ""
-        if policy and _decide(asked, policy, action, bucket, key, version_id) is False:
-            raise S3Error("AccessDenied", "The bucket's policy forbids this")
-    elif action in OF_ROLES or right is Right.ADMINISTER or not _is_open(
-        asked, asked.shelves.bucket(bucket), action, key, version_id
-    ):
+        is_exempt = not check.bucket or (action in ON_POLICY and asked.may(Right.ADMINISTER))
+        if not is_exempt and _decide(check, asked.shelves.policy(check.bucket)) is False:
+            raise S3Error("AccessDenied", f"The bucket's policy denies s3:{action}")
+        return
+    by_name = right is Right.ADMINISTER
+    if action in OF_ROLES or (by_name and action not in BY_NAME):
         raise lacking
+    if not _is_granted(check, asked.shelves.bucket(check.bucket), by_name):
+        raise S3Error("AccessDenied", f"s3:{action} is not allowed. {lacking.message}")
 
 
 def authorize_inputs(asked: Asked, action: str) -> None:
@@ -59,9 +74,9 @@ def authorize_inputs(asked: Asked, action: str) -> None:
     headers = asked.headers
     if action == "PutObject":
         if acls.of_headers(headers):
-            _need_for_upload(asked, "PutObjectAcl")
-        if headers.get("x-amz-tagging"):
-            _need_for_upload(asked, "PutObjectTagging")
+            need(asked, Right.STORE, "PutObjectAcl", asked.bucket, asked.key)
+        if upload_tags(headers):
+            need(asked, Right.STORE, "PutObjectTagging", asked.bucket, asked.key)
         if locking.MODE in headers or locking.UNTIL in headers:
             need(asked, Right.STORE, "PutObjectRetention", asked.bucket, asked.key)
         if headers.get(locking.HOLD, "OFF") != "OFF":
@@ -84,33 +99,16 @@ def authorize_copied_tags(asked: Asked, bucket: str, source: Object, version_id:
     """For a copy that keeps the tags of `source` in `bucket`; `version_id` as the request names it. Raises S3Error."""
     if source.tags:
         need(asked, Right.READ, "GetObjectTagging", bucket, source.key, version_id)
-        _need_for_upload(asked, "PutObjectTagging")
+        for action in ("PutObject", "PutObjectTagging"):  # conditions on the new tags apply to both
+            _authorize(Check(asked, action, asked.bucket, asked.key, tags=source.tags), Right.STORE)
 
 
 def may_bypass_governance(asked: Asked, key: str, version_id: str) -> bool:
     """Does the request ask to override a GOVERNANCE retention of this version, and is that permitted?"""
-    return asked.headers.get(locking.BYPASS, "").lower() == "true" and _may(
-        asked, Right.ADMINISTER, "BypassGovernanceRetention", key, version_id
-    )
-
-
-def redact(asked: Asked, found: Object) -> Object:
-    """The object without the tags, retention and legal hold that the caller of GetObject may not read."""
-    if not found.tags and not found.lock:
-        return found
-
-    def may(action: str) -> bool:
-        return _may(asked, Right.READ, action, asked.key, asked.query.get("versionId", ""))
-
-    return found.but(tags=found.tags if found.tags and may("GetObjectTagging") else {}, lock={
-        name: value for name, value in found.lock.items()
-        if may("GetObjectLegalHold" if name == "hold" else "GetObjectRetention")
-    })
-
-
-def _may(asked: Asked, right: Right, action: str, key: str, version_id: str) -> bool:
+    if asked.headers.get(locking.BYPASS, "").lower() != "true":
+        return False
     try:
-        need(asked, right, action, asked.bucket, key, version_id)
+        need(asked, Right.ADMINISTER, "BypassGovernanceRetention", asked.bucket, key, version_id)
     except S3Error as error:
         if error.code != "AccessDenied":
             raise
@@ -118,15 +116,22 @@ def _may(asked: Asked, right: Right, action: str, key: str, version_id: str) -> 
     return True
 
 
-def _need_for_upload(asked: Asked, action: str) -> None:
-    """WRITE in a bucket's ACL covers the tags and the ACL of an upload, as at Amazon, where the writer owns it."""
-    if asked.lack(Right.STORE, asked.bucket) is not None:
-        bucket = asked.shelves.bucket(asked.bucket)
-        if not bucket.block.get("IgnorePublicAcls") and _allows(asked, bucket, "WRITE") and (
-            _decide(asked, bucket.policy, action, bucket.name, asked.key, "") is not False
-        ):
-            return
-    need(asked, Right.STORE, action, asked.bucket, asked.key)
+def redact(asked: Asked, found: Object) -> Object:
+    """The object without the tags, retention and legal hold that a Deny hides from the caller of GetObject.
+
+    Amazon also hides them where nothing allows them; here, released versions have shown them to every reader.
+    """
+    if not (found.tags or found.lock) or not (policy := asked.shelves.policy(asked.bucket)):
+        return found
+    version_id = asked.query.get("versionId", "")
+
+    def may(action: str) -> bool:
+        return _decide(_check(asked, action, asked.bucket, asked.key, version_id), policy) is not False
+
+    return found.but(tags=found.tags if found.tags and may("GetObjectTagging") else {}, lock={
+        name: value for name, value in found.lock.items()
+        if may("GetObjectLegalHold" if name == "hold" else "GetObjectRetention")
+    })
 
 
 def _authorize_loss_of_settings(asked: Asked, bucket: Bucket) -> None:
@@ -152,57 +157,47 @@ def need_some(asked: Asked, right: Right) -> None:
         raise lacking
 
 
-def _is_open(asked: Asked, bucket: Bucket, action: str, key: str, version_id: str) -> bool:
-    """Do the bucket's policy or the ACLs allow it to whom no role does?"""
-    said = _decide(asked, bucket.policy, action, bucket.name, key, version_id)
-    if said and bucket.block.get("RestrictPublicBuckets") and not asked.whose and policies.is_public(bucket.policy):
-        said = None
+def _is_granted(check: Check, bucket: Bucket, by_name: bool = False) -> bool:
+    """Does the bucket's policy or an ACL allow it to a caller whose role does not?"""
+    said = _decide_grant(check, bucket, by_name)
     if said is not None or bucket.block.get("IgnorePublicAcls"):
         return bool(said)
+    asked, action = check.asked, check.action
     if action in OF_OBJECT:
-        return _allows(asked, _object(asked, bucket, key, version_id), "READ")
-    return action in OF_BUCKET and _allows(asked, bucket, OF_BUCKET[action])
+        return acls.allows(_object_acl(check, bucket), "READ", bool(asked.whose))
+    if action in ("PutObjectAcl", "PutObjectTagging") and asked.query.keys().isdisjoint(("acl", "tagging")):
+        action = "PutObject"  # inputs of an upload: at Amazon the writer owns the new object
+    return action in OF_BUCKET and acls.allows(bucket.acl, OF_BUCKET[action], bool(asked.whose))
 
 
-def _object(asked: Asked, bucket: Bucket, key: str, version_id: str) -> Bucket | Object:
-    """Whose ACL counts. Who may list the bucket may know that a key is not there. Raises S3Error."""
+def _object_acl(check: Check, bucket: Bucket) -> str:
+    """A caller who may list a key may know that it is missing. Raises S3Error."""
     try:
-        return asked.shelves.object(bucket.name, key, version_id)
+        return check.asked.shelves.object(bucket.name, check.key, check.version_id).acl
     except S3Error:
-        if _is_open(asked, bucket, "ListBucket", "", ""):
+        if _is_granted(Check(check.asked, "ListBucket", bucket.name, prefix=check.key), bucket):
             raise
-        return Object(key, 0, 0, 0)
+        return ""
 
 
-def _allows(asked: Asked, it: Bucket | Object, permission: str) -> bool:
-    return acls.allows(it.acl, permission, bool(asked.whose))
+def _decide(check: Check, policy: str, by_name: bool = False) -> bool | None:
+    if not policy:
+        return None
+    asked = check.asked
+    return decide_for(asked.request, policy, asked.whose, check.action, check.resource, check.value, by_name)
 
 
-def _decide(asked: Asked, policy: str, action: str, bucket: str, key: str, version_id: str) -> bool | None:
-    def fact(name: str) -> str | None:
-        kind, _, detail = name.partition(":")
-        if kind == "aws":
-            return {
-                "sourceip": asked.request.remote_addr, "securetransport": str(asked.request.is_secure).lower(),
-                "referer": asked.headers.get("referer"), "useragent": asked.headers.get("user-agent"),
-                "username": asked.whose or None,
-            }[detail]
-        if detail.startswith("existingobjecttag/"):
-            try:
-                return asked.shelves.object(bucket, key, version_id).tags.get(detail.partition("/")[2])
-            except S3Error:
-                return None
-        if detail.startswith("x-amz-"):
-            return asked.headers.get(detail)
-        return asked.query.get("versionId" if detail == "versionid" else detail)
-
-    return policies.decide(policy, asked.whose, action, f"{bucket}/{key}" if key else bucket, fact)
+def _decide_grant(check: Check, bucket: Bucket, by_name: bool = False) -> bool | None:
+    """As `_decide`, with the public access block applied."""
+    said = _decide(check, bucket.policy, by_name)
+    is_restricted = bucket.block.get("RestrictPublicBuckets") and not check.asked.whose
+    return None if said and is_restricted and policies.is_public(bucket.policy) else said
 
 
 def opening(asked: Asked, bucket: Bucket, acl: str) -> str:
-    """An ACL that a request wants for what it writes, if it may have it. Raises S3Error.
+    """The ACL that a request wants for what it writes, if it may have it. Raises S3Error.
 
-    To open a bucket takes the role admin; in one that is open, who stores may open objects.
+    Making something public takes the role admin, unless the bucket's ACL or policy shows that an admin intends it.
     """
     if not acl:
         return acl
@@ -210,6 +205,16 @@ def opening(asked: Asked, bucket: Bucket, acl: str) -> str:
         raise S3Error("AccessControlListNotSupported", "The bucket has no ACLs")
     if bucket.block.get("BlockPublicAcls"):
         raise S3Error("AccessDenied", "The bucket's public access block forbids ACLs that open something")
-    if not bucket.acl and not asked.may(Right.ADMINISTER):
-        raise S3Error("AccessDenied", "To open a bucket, or something in a closed one, takes the role admin")
+    if not (bucket.acl or asked.lack(Right.ADMINISTER, bucket.name) is None or _policy_permits_acl(asked, bucket)):
+        raise S3Error("AccessDenied", "A public ACL takes the role admin, unless the bucket's ACL or policy is public "
+                                      "for this key")
     return acl
+
+
+def _policy_permits_acl(asked: Asked, bucket: Bucket) -> bool:
+    if not asked.key:
+        return False
+    check = _check(asked, "PutObjectAcl", bucket.name, asked.key, asked.query.get("versionId", ""))
+    return bool(_decide_grant(check, bucket)) or (
+        not bucket.block.get("RestrictPublicBuckets") and policies.is_public_object(bucket.policy, check.resource)
+    )

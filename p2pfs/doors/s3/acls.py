@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from typing import Any
+from xml.etree.ElementTree import Element
 
 from p2pfs.doors.s3.documents import read, value_at
 from p2pfs.doors.s3.refusals import S3Error
@@ -27,6 +28,11 @@ PRIVATE = frozenset(("private", "bucket-owner-read", "bucket-owner-full-control"
 """What clients send and is so anyway: who has a key that may, may."""
 _HEADERS = {f"x-amz-grant-{it.lower().replace('_', '-')}": it
             for it in ("READ", "WRITE", "READ_ACP", "WRITE_ACP", "FULL_CONTROL")}
+_ELEMENTS = " ".join((
+    "Owner Owner/ID Owner/DisplayName AccessControlList AccessControlList/Grant* AccessControlList/Grant/Permission",
+    # minio-go sends xsi:type as an element, too
+    *(f"AccessControlList/Grant/Grantee{it}" for it in ("", "/ID", "/DisplayName", "/URI", "/EmailAddress", "/Type")),
+))
 
 
 def allows(acl: str, permission: str, is_signer: bool) -> bool:
@@ -42,19 +48,32 @@ def of_headers(headers: Mapping[str, str]) -> str:
         (_grantee(text), permission)
         for name, permission in _HEADERS.items() if name in headers for text in headers[name].split(",") if text.strip()
     ]
-    if grants:
-        return _name(grants)
     if wanted not in OPEN and wanted not in PRIVATE:
         raise S3Error("InvalidArgument", ArgumentName="x-amz-acl", ArgumentValue=wanted)
-    return wanted if wanted in OPEN else ""
+    canned = wanted if wanted in OPEN else ""
+    if grants and "x-amz-acl" in headers and _name(grants) != canned:
+        raise S3Error("InvalidRequest", "Specifying both Canned ACLs and Header Grants is not allowed")
+    return _name(grants) if grants else canned
 
 
-def read_acl(body: bytes) -> str:
-    """The same of an AccessControlPolicy."""
-    return _name(
-        (value_at(item, "Grantee/URI") or value_at(item, "Grantee/ID"), value_at(item, "Permission"))
-        for item in read(body, "AccessControlPolicy").findall("AccessControlList/Grant")
-    )
+def of_request(headers: Mapping[str, str], body: bytes) -> str:
+    """The same for PutBucketAcl and PutObjectAcl, which take headers or an AccessControlPolicy."""
+    if not body:
+        return of_headers(headers)
+    root = read(body, "AccessControlPolicy", _ELEMENTS)
+    if value_at(root, "Owner/ID") not in ("", OWNER_ID):
+        raise S3Error("AccessDenied", f"An ACL cannot change the owner, which is {OWNER_ID}")
+    wanted = _name(map(_grant, root.findall("AccessControlList/Grant")))
+    if not headers.keys().isdisjoint(("x-amz-acl", *_HEADERS)) and of_headers(headers) != wanted:
+        raise S3Error("InvalidRequest", "The ACL in the headers differs from the one in the body")
+    return wanted
+
+
+def _grant(item: Element) -> tuple[str, str]:
+    grantees = [text for name in ("URI", "ID", "EmailAddress") if (text := value_at(item, f"Grantee/{name}"))]
+    if len(grantees) != 1 or value_at(item, "Permission") not in _HEADERS.values():
+        raise S3Error("MalformedXML", f"A Grant has one grantee and a Permission: {', '.join(_HEADERS.values())}")
+    return grantees[0], value_at(item, "Permission")
 
 
 def to_document(acl: str) -> list[tuple[str, Any]]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from p2pfs import errors
 from p2pfs.core.rights import Right
 from p2pfs.doors.s3 import acls, policies
 from p2pfs.doors.s3.access import opening
 from p2pfs.doors.s3.asking import Asked
-from p2pfs.doors.s3.documents import read, value_at
-from p2pfs.doors.s3.objects import answer
+from p2pfs.doors.s3.documents import flag_at, read, value_at
+from p2pfs.doors.s3.objects import answer, require_content
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 
@@ -20,11 +21,12 @@ BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictP
 def acl(asked: Asked) -> Response:
     """Get and Put of a bucket's ACL, or an object's."""
     bucket = asked.shelves.bucket(asked.bucket)
-    found = asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")) if asked.key else None
+    found = None
+    if asked.key:
+        found = require_content(asked, asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
     if asked.method == "GET":
         return answer("AccessControlPolicy", acls.to_document((found or bucket).acl))
-    body = asked.document()
-    wanted = opening(asked, bucket, acls.read_acl(body) if body else acls.of_headers(asked.headers))
+    wanted = opening(asked, bucket, acls.of_request(asked.headers, asked.document()))
     if found is not None:
         if wanted != found.acl:
             asked.shelves.describe(asked.bucket, found, lambda it: it.but(acl=wanted))
@@ -42,13 +44,26 @@ def policy(asked: Asked) -> Response:
         if not bucket.policy:
             raise S3Error("NoSuchBucketPolicy", BucketName=asked.bucket)
         return Response(bucket.policy.encode(), content_type="application/json")
-    wanted = asked.document().decode(errors="replace") if asked.method == "PUT" else ""
-    if asked.method == "PUT" and not policies.parse(wanted):
-        raise S3Error("MalformedPolicy", "The policy has no Statement")
+    wanted = _read_policy(asked) if asked.method == "PUT" else ""
     if bucket.block.get("BlockPublicPolicy") and policies.is_public(wanted):
         raise S3Error("AccessDenied", "The bucket's public access block forbids policies that open it to everybody")
     asked.shelves.set(bucket, "block", policy=wanted)
     return Response(status=204)
+
+
+def _read_policy(asked: Asked) -> str:
+    def role_of(access_key: str) -> str | None:
+        try:
+            return str(asked.node.signer(access_key)["role"])
+        except errors.NotFound:
+            return None
+
+    try:
+        text = asked.document().decode()
+    except UnicodeDecodeError:
+        raise S3Error("MalformedPolicy", "The policy is not UTF-8") from None
+    policies.validate(text, asked.bucket, role_of)
+    return text
 
 
 def policy_status(asked: Asked) -> Response:
@@ -66,8 +81,8 @@ def public_access_block(asked: Asked) -> Response:
         return answer("PublicAccessBlockConfiguration", [(name, bucket.block[name]) for name in BLOCKS])
     block = {}
     if asked.method == "PUT":
-        root = read(asked.document(), "PublicAccessBlockConfiguration")
-        block = {name: value_at(root, name).lower() == "true" for name in BLOCKS}
+        root = read(asked.document(), "PublicAccessBlockConfiguration", " ".join(BLOCKS))
+        block = {name: flag_at(root, name) for name in BLOCKS}
     asked.shelves.set(bucket, block=block)
     return Response(status=200 if block else 204)
 
@@ -81,7 +96,8 @@ def ownership(asked: Asked) -> Response:
         return answer("OwnershipControls", [("Rule", [("ObjectOwnership", bucket.ownership)])])
     wanted = ""
     if asked.method == "PUT":
-        wanted = read_ownership(value_at(read(asked.document(), "OwnershipControls"), "Rule/ObjectOwnership") or "none")
+        root = read(asked.document(), "OwnershipControls", "Rule Rule/ObjectOwnership")
+        wanted = read_ownership(value_at(root, "Rule/ObjectOwnership") or "none")
     if wanted == OWNERSHIPS[0] and bucket.acl:
         raise S3Error("InvalidBucketAclWithObjectOwnership")
     asked.shelves.set(bucket, "acl", ownership=wanted)

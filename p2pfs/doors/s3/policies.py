@@ -1,58 +1,35 @@
-"""Bucket policies: who may do what with a bucket, beside what access keys allow.
+"""Bucket policies, evaluated as IAM defines them. Access keys are the users of one account.
 
-Access keys are to a policy what users are: `"Principal": {"AWS": "ACCESS_KEY"}`, or as an ARN that ends in
-`user/ACCESS_KEY`. What a policy says and we would not keep to is refused.
+`validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
+evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
 
-Source: "Policies and permissions in Amazon S3", and "IAM JSON policy elements" in AWS' documentation.
+Source: "Policies and permissions in Amazon S3", and "IAM JSON policy elements" in AWS's documentation.
 """
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import json
 import re
-from collections.abc import Callable, Iterable, Iterator
-from ipaddress import ip_address, ip_network
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from p2pfs.doors.s3.acls import OWNER_ID
+from p2pfs.doors.s3.policy_actions import BUCKET_CHANGES, ON_BUCKETS, ON_OBJECTS
+from p2pfs.doors.s3.policy_conditions import Condition, Context, Value, any_of, as_pattern, matches, negate
 from p2pfs.doors.s3.refusals import S3Error
 
 ARN = "arn:aws:s3:::"
 MOST_BYTES = 12 * 1024
-FACTS = re.compile(
-    "aws:(sourceip|securetransport|referer|useragent|username)|s3:(prefix|delimiter|max-keys|versionid)"
-    "|s3:existingobjecttag/.+|s3:x-amz-.+"
-)
-"""What a condition may ask for, in lower case."""
-NARROW = frozenset(("aws:sourceip", "aws:username"))
-"""Conditions on these are for few: a policy with one is not public."""
+MAX_READINGS = 8
+VERSIONS = ("2008-10-17", "2012-10-17")
+_ELEMENTS = frozenset(("Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"))
+_ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
+_USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
 
-Facts = Callable[[str], str | None]
-"""What is so with a request, by the name in a condition; None: nothing."""
-
-
-class Condition(NamedTuple):
-    """Of a statement."""
-
-    operator: str
-    is_if_exists: bool
-    fact: str
-    values: tuple[str, ...]
-
-    @property
-    def is_negative(self) -> bool:
-        """Is it so where none of the values fits?"""
-        return "Not" in self.operator
-
-    def holds(self, facts: Facts) -> bool:
-        """Is it so with this request?"""
-        found = facts(self.fact)
-        if self.operator == "Null":
-            return (found is None) == (self.values[0] == "true")
-        if found is None:
-            return self.is_negative or self.is_if_exists
-        fits = OPERATORS[self.operator.replace("Not", "")]
-        return self.is_negative != any(fits(found, value) for value in self.values)
+RoleOf = Callable[[str], str | None]
+"""The role of an access key; None: there is no such key."""
 
 
 class Statement(NamedTuple):
@@ -60,146 +37,233 @@ class Statement(NamedTuple):
 
     is_allow: bool
     principals: tuple[str, ...]
-    actions: tuple[str, ...]
-    is_not_action: bool
-    resources: tuple[str, ...]
-    is_not_resource: bool
+    actions: dict[bool, list[str]]
+    """Patterns in lower case: of Action under False, of NotAction under True."""
+    resources: dict[bool, list[Value]]
+    """Likewise."""
     conditions: tuple[Condition, ...]
 
-    def is_about(self, who: str, action: str, resource: str, facts: Facts) -> bool:
-        """Does it say something of this request? `who` is an access key; empty: nobody signed."""
+    def applies(self, who: str, action: str, resource: str, context: Context) -> bool:
+        """To this request? `who` is an access key; empty: anonymous."""
         return (
-            any(it == "*" or (who and it.rpartition("user/")[2] == who) for it in self.principals)
-            and self.is_not_action != any(_fits(f"s3:{action}".lower(), it.lower()) for it in self.actions)
-            and self.is_not_resource != any(_fits(ARN + resource, it) for it in self.resources)
-            and all(it.holds(facts) for it in self.conditions)
+            self._counts(any_of(self._is_principal(it, who) for it in self.principals))
+            and self.covers(action, resource, context)
+            and all(self._counts(it.holds(context)) for it in self.conditions)
         )
+
+    def covers(self, action: str, resource: str, context: Context) -> bool:
+        """Regardless of principal and conditions."""
+        return self._has_action(action) and self._counts(*(
+            negate(any_of(it.test(ARN + resource, matches, context) for it in values), is_negated)
+            for is_negated, values in self.resources.items()
+        ))
+
+    def names(self, action: str) -> bool:
+        """Is the action listed without a wildcard?"""
+        return f"s3:{action}".lower() in self.actions.get(False, ())
 
     @property
     def is_public(self) -> bool:
-        """Does it open something to everybody?"""
-        return self.is_allow and "*" in self.principals and not any(
-            it.fact in NARROW and not it.is_negative and not it.is_if_exists for it in self.conditions
-        )
+        """By Amazon's definition."""
+        return self.is_allow and "*" in self.principals and not any(it.limits_callers for it in self.conditions)
+
+    def _has_action(self, action: str) -> bool:
+        return self._counts(*(
+            is_negated != any(matches(f"s3:{action}".lower(), it) for it in patterns)
+            for is_negated, patterns in self.actions.items()
+        ))
+
+    def _counts(self, *results: bool | None) -> bool:
+        """Fail closed where an element cannot be evaluated, or contradicts its `Not` form."""
+        return all(results) if self.is_allow else any(it is not False for it in results)
+
+    def _is_principal(self, principal: str, who: str) -> bool | None:
+        if principal == "*" or not who:
+            return principal == "*"
+        if _access_key(principal) == who:
+            return True
+        if _ACCOUNT.fullmatch(principal):
+            return not self.is_allow  # an Allow delegates to the account, where the key's role decides
+        return None if "*" in principal or "?" in principal else False
+
+    def errors(self, bucket: str, role_of: RoleOf) -> Iterator[str]:
+        """Why a new policy of this bucket may not contain it."""
+        if len(self.actions) > 1 or len(self.resources) > 1:
+            yield "A statement has either Action or NotAction, and either Resource or NotResource"
+        for pattern in (it for patterns in self.actions.values() for it in patterns):
+            if not any(matches(f"s3:{it}".lower(), pattern) for it in ON_BUCKETS | ON_OBJECTS):
+                yield f"Policy has invalid action {pattern}"
+        for value in (it for values in self.resources.values() for it in values):
+            yield from value.errors()
+            if not _is_in_bucket(value.text, bucket):
+                yield f"Policy has invalid resource {value.text}: expected {ARN}{bucket} or {ARN}{bucket}/KEY"
+        if not self.is_allow and False in self.resources and not self._has_target(bucket):
+            yield f"Action does not apply to any resource in a Deny: objects are {ARN}{bucket}/*"
+        for condition in self.conditions:
+            yield from condition.errors()
+        for principal in self.principals:
+            yield from self._principal_errors(principal, role_of)
+
+    def _has_target(self, bucket: str) -> bool:
+        texts = [it.text for it in self.resources[False]]
+        return (
+            any(matches(ARN + bucket, as_pattern(it)) for it in texts) and any(map(self._has_action, ON_BUCKETS))
+        ) or (any("/" in it or "*" in it for it in texts) and any(map(self._has_action, ON_OBJECTS)))
+
+    def _principal_errors(self, principal: str, role_of: RoleOf) -> Iterator[str]:
+        if _ACCOUNT.fullmatch(principal):
+            return
+        key = _access_key(principal)
+        role = role_of(key) if key else None
+        if role is None and principal != "*":
+            yield f"Invalid principal in policy: {principal} is not an existing access key or an account"
+        if self.is_allow and role != "admin":
+            for action in sorted(filter(self.names, BUCKET_CHANGES)):
+                yield f"A policy cannot allow s3:{action}: that takes an access key with the role admin"
 
 
-def decide(policy: str, who: str, action: str, resource: str, facts: Facts) -> bool | None:
-    """True: it allows this; False: it forbids it, which goes before all else; None: it says nothing."""
-    found = {it.is_allow for it in parse(policy) if it.is_about(who, action, resource, facts)}
-    return None if not found else False not in found
+def _access_key(principal: str) -> str:
+    match = _USER.fullmatch(principal)
+    return match[1] if match else ""
+
+
+def _is_in_bucket(resource: str, bucket: str) -> bool:
+    name, slash, _ = resource.removeprefix(ARN).partition("/")
+    if not slash and "*" in name:  # the star may reach into the key
+        name = name.partition("*")[0] + "*"
+    return (resource == "*" or resource.startswith(ARN)) and matches(bucket, as_pattern(name))
+
+
+# --- evaluation --------------------------------------------------------------------------------------
+
+def decide(policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False) -> bool | None:
+    """True: allowed; False: denied, which overrides everything; None: the policy says nothing.
+
+    `by_name`: an Allow counts only if it lists the action without a wildcard.
+    """
+    allowed = True
+    for statements in _readings(policy):
+        found = [it for it in statements if it.applies(who, action, resource, context)]
+        if not all(it.is_allow for it in found):
+            return False
+        allowed &= any(not by_name or it.names(action) for it in found)
+    return allowed or None
 
 
 def is_public(policy: str) -> bool:
-    """Does it open something to everybody?"""
-    return any(it.is_public for it in parse(policy))
+    """Does it allow anything to everybody?"""
+    return any(it.is_public for statements in _readings(policy) for it in statements)
+
+
+def is_public_object(policy: str, resource: str) -> bool:
+    """Does it allow everybody to read this object?"""
+    return all(
+        any(it.is_public and it.covers("GetObject", resource, lambda key: None) for it in statements)
+        for statements in _readings(policy)
+    )
+
+
+_DENY_ALL = Statement(False, ("*",), {False: ["*"]}, {False: [Value("*", False)]}, ())
 
 
 @functools.lru_cache(256)
-def parse(policy: str) -> tuple[Statement, ...]:
-    """The statements. Raises S3Error MalformedPolicy."""
+def _readings(policy: str) -> tuple[tuple[Statement, ...], ...]:
+    """The statements of a stored policy, once for each choice among duplicate JSON keys. All readings must allow."""
     if not policy:
-        return ()
+        return ((),)
+    readings = []
+    for choice in range(MAX_READINGS):
+        with contextlib.suppress(S3Error):
+            if (statements := _statements(_load(policy, choice))) not in readings:
+                readings.append(statements)
+    return tuple(readings) or ((_DENY_ALL,),)
+
+
+# --- parsing -----------------------------------------------------------------------------------------
+
+def validate(policy: str, bucket: str, role_of: RoleOf) -> None:
+    """Check a policy that is being put. Raises S3Error MalformedPolicy."""
+    if len(policy) > MOST_BYTES:
+        raise _malformed(f"The policy is longer than {MOST_BYTES} bytes")
+    document = _load(policy, None)
+    statements = _statements(document)
+    if unknown := document.keys() - {"Version", "Id", "Statement"}:
+        raise _malformed(f"Unknown element {min(unknown)}")
+    if document.get("Version", VERSIONS[0]) not in VERSIONS:
+        raise _malformed(f"Version is {' or '.join(VERSIONS)}")
+    role_of = functools.cache(role_of)
+    for statement in statements:
+        for error in statement.errors(bucket, role_of):
+            raise _malformed(error)
+
+
+def _malformed(message: str) -> S3Error:
+    return S3Error("MalformedPolicy", message[:500])
+
+
+def _load(policy: str, choice: int | None) -> dict[str, Any]:
+    """`choice`: which value of a duplicate key counts, from the last one; None refuses duplicates."""
+    def to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        found: dict[str, list[Any]] = {}
+        for name, value in pairs:
+            if choice is None and name in found:
+                raise _malformed(f"The JSON key {name} occurs twice")
+            found.setdefault(name, []).append(value)
+        return {name: values[-1 - (choice or 0) % len(values)] for name, values in found.items()}
+
     try:
-        if len(policy) > MOST_BYTES:
-            raise ValueError(f"it is longer than {MOST_BYTES} bytes")
-        found = json.loads(policy)
-        statements = found["Statement"]
-        return tuple(map(_statement, statements if isinstance(statements, list) else [statements]))
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
-        raise S3Error("MalformedPolicy", f"The policy cannot be read, or not be kept: {error!r}") from None
+        return _mapping(json.loads(policy, object_pairs_hook=to_dict, parse_int=str, parse_float=str), "A policy")
+    except (ValueError, RecursionError):
+        raise _malformed("The policy is not valid JSON") from None
 
 
-def _statement(it: dict[str, Any]) -> Statement:
-    if strange := it.keys() - _ELEMENTS:
-        raise ValueError(f"statements have no {min(strange)}")
-    if it["Effect"] not in ("Allow", "Deny"):
-        raise ValueError("Effect is Allow or Deny")
-    principal = it["Principal"]
-    if isinstance(principal, dict):
-        if principal.keys() != {"AWS"}:
-            raise ValueError('Principal is "*", or {"AWS": access keys}')
-        principal = principal["AWS"]
-    elif principal != "*":
-        raise ValueError('Principal is "*", or {"AWS": access keys}')
-    actions, resources = (
-        tuple(_texts(it[name] if name in it else it[f"Not{name}"])) for name in ("Action", "Resource")
-    )
-    if not all(text == "*" or text.lower().startswith("s3:") for text in actions):
-        raise ValueError("an Action begins with s3:")
-    if not all(text == "*" or text.startswith(ARN) for text in resources):
-        raise ValueError(f"a Resource begins with {ARN}")
+def _statements(document: dict[str, Any]) -> tuple[Statement, ...]:
+    if not document.get("Statement"):
+        raise _malformed("The policy has no Statement")
+    has_variables = document.get("Version", VERSIONS[0]) != VERSIONS[0]
+    return tuple(_statement(_mapping(it, "A statement"), has_variables) for it in _listed(document["Statement"]))
+
+
+def _statement(it: dict[str, Any], has_variables: bool) -> Statement:
+    if unknown := it.keys() - _ELEMENTS:
+        raise _malformed(f"Unsupported element {min(unknown)} in a statement")
+    if it.get("Effect") not in ("Allow", "Deny"):
+        raise _malformed("Effect is Allow or Deny")
+    principal = {"AWS": "*"} if it.get("Principal") == "*" else it.get("Principal")
+    if not isinstance(principal, dict) or principal.keys() != {"AWS"}:
+        raise _malformed('Principal is "*", or {"AWS": access keys}')
     return Statement(
-        it["Effect"] == "Allow", tuple(_texts(principal)), actions, "Action" not in it, resources, "Resource" not in it,
-        tuple(_conditions(it.get("Condition", {}))),
+        it["Effect"] == "Allow", tuple(_texts(principal["AWS"], "Principal")),
+        {is_not: [as_pattern(text.lower()) for text in texts] for is_not, texts in _either(it, "Action")},
+        {is_not: [Value(text, has_variables) for text in texts] for is_not, texts in _either(it, "Resource")},
+        tuple(
+            Condition.parse(operator, key, _texts(values, key), has_variables)
+            for operator, keys in _mapping(it.get("Condition", {}), "Condition").items()
+            for key, values in _mapping(keys, operator).items()
+        ),
     )
 
 
-_ELEMENTS = frozenset((
-    "Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition",
-))
+def _either(statement: dict[str, Any], name: str) -> list[tuple[bool, list[str]]]:
+    """An element and its `Not` form, as far as they are there."""
+    found = [(it != name, _texts(statement[it], it)) for it in (name, f"Not{name}") if it in statement]
+    if not found:
+        raise _malformed(f"A statement has no {name}")
+    return found
 
 
-def _conditions(found: dict[str, dict[str, Any]]) -> Iterator[Condition]:
-    for name, facts in found.items():
-        operator = name.removesuffix("IfExists")
-        if operator not in NAMES:
-            raise ValueError(f"there is no condition {name}")
-        for fact, values in facts.items():
-            if not FACTS.fullmatch(fact.lower()):
-                raise ValueError(f"no condition asks for {fact}")
-            texts = _texts([str(it).lower() if isinstance(it, bool) else it for it in _listed(values)])
-            if operator.endswith("IpAddress"):
-                for text in texts:
-                    ip_network(text, strict=False)
-            yield Condition(operator, name.endswith("IfExists"), _known(fact), tuple(texts))
-
-
-def _known(fact: str) -> str:
-    """Names are the same in capitals, but for those of tags."""
-    kind, slash, tag = fact.partition("/")
-    return kind.lower() + slash + tag
+def _mapping(value: Any, name: str) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise _malformed(f"{name} must be a JSON object")
+    return value
 
 
 def _listed(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]
 
 
-def _texts(value: Any) -> Iterable[str]:
-    texts = _listed(value)
+def _texts(value: Any, name: str) -> list[str]:
+    texts = [str(it).lower() if isinstance(it, bool) else it for it in _listed(value)]
     if not texts or not all(isinstance(it, str) for it in texts):
-        raise ValueError(f"{str(value)[:80]} is neither text nor a list of texts")
+        raise _malformed(f"{name} must be a string or a list of strings")
     return texts
-
-
-@functools.lru_cache(1024)
-def _pattern(text: str) -> re.Pattern[str]:
-    first, *parts = (re.escape(part).replace(r"\?", ".") for part in text.split("*"))
-    last = [".*" + parts.pop()] if parts else []
-    # What a star took is not tried again: else a few of them would take for ever.
-    return re.compile("".join([first, *(f"(?>.*?{part})" for part in parts), *last]), re.DOTALL)
-
-
-def _fits(text: str, pattern: str) -> bool:
-    """A star stands for any characters, a question mark for one."""
-    return _pattern(pattern).fullmatch(text) is not None
-
-
-def _is_within(address: str, network: str) -> bool:
-    try:
-        found = ip_address(address)
-        return (getattr(found, "ipv4_mapped", None) or found) in ip_network(network, strict=False)
-    except ValueError:
-        return False
-
-
-OPERATORS: dict[str, Callable[[str, str], bool]] = {
-    "StringEquals": str.__eq__,
-    "StringEqualsIgnoreCase": lambda found, value: found.lower() == value.lower(),
-    "StringLike": _fits,
-    "Bool": lambda found, value: found.lower() == value.lower(),
-    "IpAddress": _is_within,
-    "Null": lambda found, value: False,
-}
-NAMES = frozenset((
-    *OPERATORS, "StringNotEquals", "StringNotEqualsIgnoreCase", "StringNotLike", "NotIpAddress",
-))

@@ -1,0 +1,269 @@
+"""Conditions, variables and wildcards of IAM's policy language.
+
+Every test has three results: True, False, and None where it cannot be evaluated.
+
+Source: "IAM JSON policy elements: Condition operators" and "Variables and tags" in AWS's IAM User Guide.
+"""
+
+from __future__ import annotations
+
+import functools
+import operator
+import re
+from collections.abc import Callable, Iterable, Iterator
+from datetime import UTC, datetime
+from decimal import Decimal
+from ipaddress import ip_address, ip_network
+from typing import Any, NamedTuple
+
+Context = Callable[[str], str | list[str] | None]
+"""The value of a condition key in a request, by `key_name`; None: the request has none."""
+
+ACCOUNT_ARN = "arn:aws:iam::p2pfs:"
+"""There is one account. Any account ID in a policy stands for it."""
+TAG_KEYS = "s3:requestobjecttagkeys"
+"""The only key with several values."""
+_KEYS = re.compile(
+    "aws:(sourceip|securetransport|referer|useragent|username|userid|principalarn|principaltype|currenttime|epochtime)"
+    "|s3:(prefix|delimiter|max-keys|versionid|(existing|request)objecttag/.+|requestobjecttagkeys"
+    "|object-lock-(mode|legal-hold|retain-until-date|remaining-retention-days)|x-amz-.+)"
+)
+_HEADER_KEYS = re.compile(
+    "s3:x-amz-(acl|content-sha256|copy-source|grant-(full-control|read|read-acp|write|write-acp)|meta-.+|tagging"
+    "|(metadata|tagging)-directive|object-lock-(mode|legal-hold|retain-until-date)|object-ownership|storage-class"
+    "|server-side-encryption(-aws-kms-key-id|-customer-algorithm)?|website-redirect-location)"
+)
+"""The `s3:x-amz-` keys of new policies, so that a misspelled one is refused. A stored policy may name any header."""
+_IDENTITY_KEYS = frozenset(("aws:username", "aws:userid", "aws:principalarn"))
+_VARIABLE = re.compile(r"\$\{([^}]*)\}")
+_DEFAULT = re.compile(r"\s*(.*?)\s*,\s*'(.*)'\s*")
+_OPERATOR = re.compile("(?:(ForAllValues|ForAnyValue):)?(.*?)(IfExists)?", re.DOTALL)
+
+
+def key_name(text: str) -> str:
+    """Condition keys ignore case, except for the name of a tag."""
+    kind, slash, tag = text.partition("/")
+    return kind.lower() + slash + tag
+
+
+def any_of(results: Iterable[bool | None]) -> bool | None:
+    """OR of three-valued results."""
+    found = set(results)
+    return True if True in found else None if None in found else False
+
+
+def negate(result: bool | None, is_negated: bool = True) -> bool | None:
+    """NOT of a three-valued result."""
+    return None if result is None else result != is_negated
+
+
+# --- wildcards and variables -------------------------------------------------------------------------
+
+def matches(text: str, pattern: str) -> bool:
+    """`*` stands for any characters, `?` for one; a backslash makes the next character literal."""
+    return _compile(pattern).fullmatch(text) is not None
+
+
+@functools.lru_cache(1024)
+def _compile(pattern: str) -> re.Pattern[str]:
+    runs = [""]
+    for token in re.findall(r"\\.|.", pattern, re.DOTALL):
+        if token == "*":
+            runs.append("")
+        else:
+            runs[-1] += "." if token == "?" else re.escape(token[-1])
+    first, *middle = runs
+    last = [".*" + middle.pop()] if middle else []
+    # Atomic groups: backtracking over several stars takes exponential time.
+    return re.compile("".join([first, *(f"(?>.*?{run})" for run in middle), *last]), re.DOTALL)
+
+
+def as_pattern(text: str) -> str:
+    """Policies have no escape character."""
+    return text.replace("\\", "\\\\")
+
+
+class Value(NamedTuple):
+    """A string of a policy."""
+
+    text: str
+    has_variables: bool
+    """The policy's Version is one that replaces `${...}`."""
+
+    def test(self, found: str, compare: Callable[[str, str], bool], context: Context) -> bool | None:
+        """Compare a request's value with this one. A variable without a value matches nothing."""
+        is_pattern = compare in (matches, _matches_arn)
+        pieces = _VARIABLE.split(self.text) if self.has_variables else [self.text]
+        expanded = []
+        for index, piece in enumerate(pieces):
+            if index % 2 == 0:
+                expanded.append(as_pattern(piece) if is_pattern else piece)
+                continue
+            key, default = _variable(piece)
+            if key is None and default is None:
+                return None
+            value = None if key is None else context(key)
+            text = value if isinstance(value, str) else default
+            if text is None:
+                return False
+            expanded.append(re.sub(r"[*?\\]", r"\\\g<0>", text) if is_pattern else text)
+        try:
+            return compare(found, "".join(expanded))
+        except ValueError:
+            return None
+
+    def errors(self) -> Iterator[str]:
+        """Why a new policy may not contain this."""
+        if "${" in self.text and not self.has_variables:
+            yield 'Policy variables need "Version": "2012-10-17"'
+        if "${" in _VARIABLE.sub("", self.text):
+            yield f"A policy variable is not closed in {self.text}"
+        for name in _VARIABLE.findall(self.text):
+            key, default = _variable(name)
+            if (default is None) if key is None else not _is_supported(key):
+                yield f"Unsupported policy variable ${{{name}}}"
+
+
+def _variable(text: str) -> tuple[str | None, str | None]:
+    """Key and default. An escape such as `${*}` has only a default, an unknown variable neither."""
+    if text in ("*", "?", "$"):
+        return None, text
+    name, default = match.groups() if (match := _DEFAULT.fullmatch(text)) else (text.strip(), None)
+    key = key_name(name)
+    return (key, default) if _KEYS.fullmatch(key) and key != TAG_KEYS else (None, None)
+
+
+def _is_supported(key: str) -> bool:
+    return bool((_HEADER_KEYS if key.startswith("s3:x-amz-") else _KEYS).fullmatch(key))
+
+
+# --- operators: they raise ValueError for a value of the wrong type -----------------------------------
+
+def _number(text: str) -> Decimal:
+    if not re.fullmatch(r"-?[0-9]{1,30}(\.[0-9]{1,30})?", text):
+        raise ValueError(text)
+    return Decimal(text)
+
+
+def _date(text: str) -> float:
+    if re.fullmatch("[0-9]{1,12}", text):
+        return int(text)
+    date = datetime.fromisoformat(text)
+    return (date if date.tzinfo else date.replace(tzinfo=UTC)).timestamp()
+
+
+def _boolean(text: str) -> bool:
+    return bool(("false", "true").index(text.lower()))
+
+
+def _is_in_network(text: str, network: str) -> bool:
+    address = ip_address(text)
+    return (getattr(address, "ipv4_mapped", None) or address) in ip_network(network, strict=False)
+
+
+def _matches_arn(text: str, pattern: str) -> bool:
+    """Each of the six fields is matched separately."""
+    fields, patterns = text.split(":", 5), pattern.split(":", 5)
+    if len(patterns) != 6 and pattern != "*":
+        raise ValueError(pattern)
+    return len(fields) == 6 and all(map(matches, fields, patterns))
+
+
+def _typed(read: Callable[[str], Any], compare: Callable[[Any, Any], bool]) -> Callable[[str, str], bool]:
+    return lambda found, value: compare(read(found), read(value))
+
+
+_ORDERS = {
+    "Equals": operator.eq, "LessThan": operator.lt, "LessThanEquals": operator.le, "GreaterThan": operator.gt,
+    "GreaterThanEquals": operator.ge,
+}
+OPERATORS: dict[str, Callable[[str, str], bool]] = {
+    "StringEquals": operator.eq, "StringEqualsIgnoreCase": _typed(str.lower, operator.eq), "StringLike": matches,
+    **{f"Numeric{name}": _typed(_number, compare) for name, compare in _ORDERS.items()},
+    **{f"Date{name}": _typed(_date, compare) for name, compare in _ORDERS.items()},
+    "Bool": _typed(_boolean, operator.eq), "Null": _typed(_boolean, operator.eq), "IpAddress": _is_in_network,
+    "ArnEquals": _matches_arn, "ArnLike": _matches_arn,
+}
+NEGATED = frozenset((
+    "StringNotEquals", "StringNotEqualsIgnoreCase", "StringNotLike", "NumericNotEquals", "DateNotEquals",
+    "NotIpAddress", "ArnNotEquals", "ArnNotLike",
+))
+
+
+class Condition(NamedTuple):
+    """One key under one operator."""
+
+    quantifier: str
+    """`ForAllValues`, `ForAnyValue`, or empty."""
+    operator: str
+    """Without `Not`."""
+    is_negated: bool
+    is_if_exists: bool
+    key: str
+    values: tuple[Value, ...]
+
+    @classmethod
+    def parse(cls, name: str, key: str, texts: list[str], has_variables: bool) -> Condition:
+        """Never fails: see `errors`."""
+        match = _OPERATOR.fullmatch(name)
+        assert match is not None, "every part is optional"
+        is_negated, key = match[2] in NEGATED, key_name(key)
+        if key == "aws:principalarn":
+            texts = [re.sub("^arn:aws:iam::[^:]*:", ACCOUNT_ARN, text) for text in texts]
+        elif key == "s3:x-amz-copy-source":  # clients send it with or without the slash
+            texts = [text.removeprefix("/") for text in texts]
+        return cls(match[1] or "", match[2].replace("Not", "") if is_negated else match[2], is_negated, bool(match[3]),
+                   key, tuple(Value(text, has_variables) for text in texts))
+
+    def holds(self, context: Context) -> bool | None:
+        """For this request."""
+        if self.operator not in OPERATORS or not _KEYS.fullmatch(self.key):
+            return None
+        value = context(self.key)
+        found = [value] if isinstance(value, str) else value or []
+        if self.operator == "Null":
+            return self._test(str(not found), context)
+        if not found:
+            return self.is_if_exists or (self.quantifier == "ForAllValues" if self.quantifier else self.is_negated)
+        results = (self._test(it, context) for it in found)
+        return negate(any_of(map(negate, results))) if self.quantifier == "ForAllValues" else any_of(results)
+
+    def _test(self, found: str, context: Context) -> bool | None:
+        return negate(any_of(it.test(found, OPERATORS[self.operator], context) for it in self.values), self.is_negated)
+
+    def errors(self) -> Iterator[str]:
+        """Why a new policy may not contain this."""
+        if self.operator not in OPERATORS or (self.operator == "Null" and (self.is_if_exists or self.quantifier)):
+            yield f"Unsupported condition operator {self.operator}"
+            return
+        if not _is_supported(self.key):
+            yield f"Unsupported condition key {self.key}"
+        if self.key == TAG_KEYS and not self.quantifier and self.operator != "Null":
+            yield "s3:RequestObjectTagKeys has several values: use ForAllValues or ForAnyValue"
+        for value in self.values:
+            yield from value.errors()
+            try:  # comparing a value with itself checks its type
+                OPERATORS[self.operator](value.text.partition("/")[0], value.text)
+            except ValueError:
+                yield f"{value.text} is not a valid value for {self.operator}"
+
+    @property
+    def limits_callers(self) -> bool:
+        """Does it hold only for fixed identities or networks? Source: "The meaning of public" in S3's User Guide."""
+        if self.is_negated or self.is_if_exists or self.quantifier == "ForAllValues" or self.operator == "Null":
+            return False
+        if any(re.search(r"[*?]|\$\{", it.text) for it in self.values):
+            return False
+        if self.key == "aws:sourceip":
+            return all(_is_narrow(it.text) for it in self.values)
+        return self.key in _IDENTITY_KEYS and all(it.text.lower() != "anonymous" for it in self.values)
+
+
+def _is_narrow(text: str) -> bool:
+    try:
+        network = ip_network(text, strict=False)
+    except ValueError:
+        return False
+    if network.version == 4:
+        return network.prefixlen >= 8
+    return network.prefixlen >= 32 or (network.prefixlen >= 7 and network.network_address.packed[0] in (0xFC, 0xFD))
