@@ -41,6 +41,14 @@ class Admission:
 
     def rights(self, request: Request) -> Right:
         """What the sender may. Raises IdentityRefused for a token that is none, Forbidden for another site's page."""
+        rights = self._authenticate(request)
+        return self._of_anybody(request) if rights is None else rights
+
+    def is_anonymous(self, request: Request) -> bool:
+        """Does the request come without a valid token? Raises as `rights`."""
+        return self._authenticate(request) is None
+
+    def _authenticate(self, request: Request) -> Right | None:
         authorization = request.headers.get("Authorization")
         if authorization is not None:  # werkzeug takes one that it cannot read for none
             scheme, _, token = authorization.strip().partition(" ")
@@ -54,11 +62,11 @@ class Admission:
         if request.method not in SAFE:
             _check_origin(request, has_cookie=cookie is not None)
         if cookie is None:
-            return self._of_anybody(request)
+            return None
         try:
             return self._of_token(cookie)
         except errors.IdentityRefused:
-            return self._of_anybody(request)  # an old cookie is no reason to refuse what everybody may have
+            return None  # an old cookie is no reason to refuse what everybody may have
 
     def _of_anybody(self, request: Request) -> Right:
         """Of who shows nothing. A page elsewhere may have its own name point here, and be the one that reads."""

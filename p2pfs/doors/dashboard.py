@@ -100,6 +100,7 @@ def pins(visit: Visit) -> Response:
     if "fresh" in query:
         PINS.forget()
     found, versions = PINS.look(visit.node)
+    found = [pin for pin in found if visit.node.may_show(pin.name)]
     if words:
         found = [pin for pin in found if all(word in pin.name.casefold() or word in str(pin.cid) for word in words)]
     if order is not ORDERS["date"]:

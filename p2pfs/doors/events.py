@@ -137,4 +137,4 @@ def answer(visit: Visit) -> Response:
     if visit.words != ["events"]:
         raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}")
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    return Response(FEED.listen(visit.node), headers=headers, content_type="text/event-stream")
+    return Response(FEED.listen(visit.shared_node), headers=headers, content_type="text/event-stream")

@@ -48,6 +48,8 @@ class Resolved(NamedTuple):
     """Bytes of a file, or of a link's target."""
     trail: list[CID]
     """The root, and what each name on the path led to."""
+    is_object: bool = False
+    """The REF names an object in a bucket."""
 
 
 class Poured(NamedTuple):
@@ -116,6 +118,10 @@ class Node(Client):
         if end.is_gone:
             raise ConnectionError("the client went away")
         return end.sent
+
+    def may_show(self, name: str) -> bool:
+        """May a listing contain this name and its CID? See `anonymous.GuardedNode`."""
+        return True
 
     def shards(self) -> str:
         """The cluster's, a character each (`core/glance.py`)."""

@@ -11,6 +11,7 @@ from p2pfs import errors
 from p2pfs.core import rights
 from p2pfs.core.rights import Right
 from p2pfs.doors.admission import Admission
+from p2pfs.doors.anonymous import GuardedNode
 from p2pfs.doors.node import Node
 
 
@@ -20,6 +21,8 @@ class Visit:
     def __init__(self, request: Request, node: Node, admission: Admission) -> None:
         self.request = request
         self.node = node
+        if admission.everybody:
+            self.node = GuardedNode(node, request, functools.partial(admission.is_anonymous, request))
         self._admission = admission
 
     @functools.cached_property
@@ -35,6 +38,11 @@ class Visit:
     def rights(self) -> Right:
         """What the visitor may. Raises IdentityRefused, Forbidden."""
         return self._admission.rights(self.request)
+
+    @property
+    def shared_node(self) -> Node:
+        """For a response that other callers get too, who may be anonymous."""
+        return GuardedNode(self.node, self.request, lambda: True) if self.is_public else self.node
 
     @property
     def is_public(self) -> bool:

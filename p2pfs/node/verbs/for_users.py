@@ -135,6 +135,8 @@ def resolve_ref(services: Services, session: Session, line: Line) -> None:
         entry: dict[str, Any] = {"type": "file", "size": size}
     else:
         entry = services.reader.entry(found.cid)
+    if found.place is not None:
+        entry = {**entry, "is_object": True}
     trail = [str(cid) for cid in found.trail]
     session.reply(wire.dump_json({"cid": str(found.cid), **entry, "trail": trail}))
 
