@@ -83,11 +83,13 @@ class GuardedNode(Node):
         return found
 
     def status(self) -> Status:
-        """Without the names and CIDs of damaged objects if any bucket is restricted."""
+        """Without the names and CIDs of damaged objects in restricted buckets."""
         found = super().status()
-        if found.lost_pins and self._is_anonymous() and self._has_restricted_bucket():
-            return found._replace(lost_pins=[it for it in found.lost_pins if not it.name.startswith(SCHEME)])
-        return found
+        if not found.lost_pins or not self._is_anonymous():
+            return found
+        return found._replace(lost_pins=[
+            it for it in found.lost_pins if not _is_restricted(self._bucket(it.name.partition("/")[0]))
+        ])
 
     def may_show(self, name: str) -> bool:
         """May a listing contain this name and its CID?"""
@@ -148,7 +150,11 @@ class GuardedNode(Node):
     def _has_restricted_bucket(self) -> bool:
         after = ""
         while page := self.rows(after=Place(BUCKET, "", after), limit=PAGE, is_old_enough=True)["rows"]:
-            if any(it.policy or it.block for it in map(to_bucket, page)):
+            if any(map(_is_restricted, map(to_bucket, page))):
                 return True
             after = to_bucket(page[-1]).name
         return False
+
+
+def _is_restricted(bucket: Bucket | None) -> bool:
+    return bucket is not None and bool(bucket.policy or any(bucket.block.values()))

@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, unquote
 from werkzeug.wrappers import Request
 
 from p2pfs.doors.node import Node
+from p2pfs.doors.proxies import sources
 from p2pfs.doors.s3 import acls, locking, policies
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.documents import read_tagging
@@ -35,7 +36,7 @@ def decide_for(
         return policies.decide(policy, who, action, resource,
                                lambda name: address or None if name == "aws:sourceip" else context(name), by_name)
 
-    results = set(map(decide_from, (request.remote_addr or "",)))
+    results = set(map(decide_from, sources(request.environ)))
     return False if False in results else None if None in results else True
 
 
