@@ -7,6 +7,7 @@ import hashlib
 import hmac
 import http.client
 import itertools
+import re
 import time
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -21,6 +22,7 @@ from p2pfs.doors.node import Node
 from p2pfs.doors.s3.signing import UNSIGNED_PAYLOAD
 
 ACCESS, SECRET = "tests", "the/secret+of=tests"
+_BLANKS = "[ \t]+"
 
 
 @contextlib.contextmanager
@@ -87,21 +89,22 @@ class Door:
             f"AWS4-HMAC-SHA256 Credential={self._access}/{_scope(now)},SignedHeaders={names},Signature={signature}")
         return fields
 
-    def signed_url(self, method: str, path: str, expires_s: int = 60) -> tuple[int, str]:
+    def signed_url(self, method: str, path: str, expires_s: int = 60, query: Mapping[str, str] = {}) -> tuple[int, str]:
         """Port and target of a request that needs no key."""
         now, port = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), next(self._ports)
         query = {"X-Amz-Algorithm": "AWS4-HMAC-SHA256", "X-Amz-Credential": f"{self._access}/{_scope(now)}",
-                 "X-Amz-Date": now, "X-Amz-Expires": str(expires_s), "X-Amz-SignedHeaders": "host"}
+                 "X-Amz-Date": now, "X-Amz-Expires": str(expires_s), "X-Amz-SignedHeaders": "host", **query}
         signature = self._sign(method, path, query, {"host": f"127.0.0.1:{port}"}, UNSIGNED_PAYLOAD)
         return port, f"{quote(path)}?{_encode({**query, 'X-Amz-Signature': signature})}"
 
     def _sign(self, method: str, path: str, query: Mapping[str, str], fields: Mapping[str, str], payload: str) -> str:
         now = fields.get("x-amz-date") or query["X-Amz-Date"]
-        lines = [f"{name}:{fields[name]}" for name in sorted(fields)]
+        lines = [f"{name}:{re.sub(_BLANKS, ' ', fields[name]).strip(' ')}" for name in sorted(fields)]
         request = "\n".join([method, quote(path), _encode(query), *lines, "", ";".join(sorted(fields)), payload])
+        digest = hashlib.sha256(request.encode("latin-1")).hexdigest()
         key = b"AWS4" + self._secret.encode()
         for part in (*_scope(now).split("/"),
-                     f"AWS4-HMAC-SHA256\n{now}\n{_scope(now)}\n{hashlib.sha256(request.encode()).hexdigest()}"):
+                     f"AWS4-HMAC-SHA256\n{now}\n{_scope(now)}\n{digest}"):
             key = hmac.digest(key, part.encode(), "sha256")
         return key.hex()
 
@@ -112,6 +115,17 @@ def send(port: int, method: str, target: str, body: bytes = b"", headers: Mappin
         connection.request(method, target, body, dict(headers))
         answer = connection.getresponse()
         return Answer(answer.status, answer.headers, answer.read())
+
+
+def post_form(port: int, target: str, fields: Mapping[str, str], content: bytes = b"content") -> Answer:
+    """Upload as a browser does."""
+    parts = [(name, value.encode(errors="surrogateescape")) for name, value in fields.items()] + [("file", content)]
+    body = b"".join(
+        b'--BOUNDARY\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n' % (name.encode(), value)
+        for name, value in parts
+    )
+    headers = {"Content-Type": "multipart/form-data; boundary=BOUNDARY"}
+    return send(port, "POST", target, body + b"--BOUNDARY--\r\n", headers)
 
 
 def _scope(now: str) -> str:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from botocore.config import Config
 
 from kit.cluster import Cluster, Node, free_port
 from kit.s3 import ACCESS, SECRET, make_key
@@ -27,14 +28,14 @@ def serving(folder: Path, size: int = 1, with_key: bool = True, **options: str) 
         yield cluster
 
 
-def boto(node: Node) -> Any:
+def boto(node: Node, **config: Any) -> Any:
     """A client that knows no address but this node's."""
     boto3 = pytest.importorskip("boto3")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
         return boto3.client(
             "s3", endpoint_url=f"http://{node.options['s3.listen']}", region_name="us-east-1",
-            aws_access_key_id=ACCESS, aws_secret_access_key=SECRET,
+            aws_access_key_id=ACCESS, aws_secret_access_key=SECRET, config=Config(**config),
         )
 
 

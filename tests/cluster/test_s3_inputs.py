@@ -1,0 +1,194 @@
+"""An input means the same in a header, a presigned URL and a form. One that is not implemented changes nothing."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from email.header import decode_header, make_header
+from typing import Any
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+
+import pytest
+from botocore.exceptions import ClientError
+
+from kit.cluster import Node
+from kit.s3 import Answer, Door, post_form, send
+from p2pfs.core.ledger import Place
+from p2pfs.doors.s3 import routing, signing
+from tests.cluster import buckets
+
+UNTIL = "2100-01-01T00:00:00.000Z"
+INPUTS = {
+    "x-amz-meta-name": "value", "x-amz-tagging": "a=b", "x-amz-storage-class": "STANDARD_IA",
+    "x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": UNTIL, "x-amz-acl": "public-read",
+}
+JAVASCRIPT = {"x-amz-checksum-crc32": "AAAAAA==", "x-amz-sdk-checksum-algorithm": "CRC32", "x-id": "PutObject"}
+"""What that SDK adds to each presigned PUT."""
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with buckets.serving(tmp_path_factory.mktemp("inputs")) as cluster:
+        buckets.boto(cluster[0]).create_bucket(Bucket="photos", ObjectLockEnabledForBucket=True)
+        yield cluster[0]
+
+
+@pytest.fixture(scope="module")
+def port(node: Node) -> int:
+    return int(node.options["s3.listen"].rpartition(":")[2])
+
+
+@pytest.fixture(scope="module")
+def door(port: int) -> Door:
+    return Door([port])
+
+
+@pytest.fixture(scope="module")
+def s3(node: Node) -> Any:
+    return buckets.boto(node)
+
+
+def presigned(door: Door, method: str, path: str, query: dict[str, str], body: bytes = b"") -> Answer:
+    port, target = door.signed_url(method, path, query=query)
+    return send(port, method, target, body)
+
+
+def form(s3: Any, port: int, key: str, fields: dict[str, str]) -> Answer:
+    signed = s3.generate_presigned_post("photos", key, fields, [{name: value} for name, value in fields.items()])
+    return post_form(port, "/photos", signed["fields"])
+
+
+def url_v2(s3: Any, operation: str, **arguments: Any) -> str:
+    url = urlsplit(s3.generate_presigned_url(operation, {"Bucket": "photos", **arguments}))
+    assert "AWSAccessKeyId" in url.query
+    return f"{url.path}?{url.query}"
+
+
+@pytest.mark.parametrize("way", ["header", "query", "version-2", "form"])
+def test_inputs_are_kept_whichever_way_they_come(way: str, door: Door, s3: Any, port: int) -> None:
+    s3.put_bucket_acl(Bucket="photos", ACL="authenticated-read")
+    path = f"/photos/{way}"
+    if way == "header":
+        put = door("PUT", path, b"content", headers=INPUTS)
+    elif way == "query":
+        put = presigned(door, "PUT", path, INPUTS | JAVASCRIPT, b"content")
+    elif way == "form":
+        put = form(s3, port, way, dict(INPUTS))
+    else:
+        put = send(port, "PUT", url_v2(
+            s3, "put_object", Key=way, Metadata={"name": "value"}, Tagging="a=b", StorageClass="STANDARD_IA",
+            ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=UNTIL, ACL="public-read",
+        ), b"content")
+    assert put.status in (200, 204), put.body
+    got = door("GET", path)
+    assert got.body == send(port, "GET", path).body == b"content"
+    assert {name: got.headers[name] for name in INPUTS} == INPUTS | {"x-amz-tagging": None, "x-amz-acl": None}
+    assert door("GET", path, query={"tagging": ""}).texts("Value") == ["b"]
+
+
+def test_a_presigned_copy_copies(door: Door) -> None:
+    door("PUT", "/photos/source", b"content")
+    assert presigned(door, "PUT", "/photos/copy", {"x-amz-copy-source": "photos/source"}).status == 200
+    assert door("GET", "/photos/copy").body == b"content"
+
+
+def test_a_real_checksum_in_a_url_is_verified(door: Door) -> None:
+    query = JAVASCRIPT | {"x-amz-checksum-crc32": "/sUwqQ=="}
+    assert presigned(door, "PUT", "/photos/sum", query, b"other").outcome == (400, "BadDigest")
+    assert presigned(door, "PUT", "/photos/sum", query, b"content").status == 200
+
+
+@pytest.mark.parametrize(("method", "query", "headers", "status"), [
+    ("PUT", {"next-year": ""}, {}, 501), ("DELETE", {"next-year": "1"}, {}, 501), ("PUT", {"partNumber": "1"}, {}, 501),
+    ("PUT", {}, {"x-amz-next-year": "1"}, 501), ("PUT", {"X-Amz-Next-Year": "1"}, {}, 501),
+    ("DELETE", {}, {"x-amz-copy-source": "photos/a"}, 501), ("DELETE", {"acl": ""}, {}, 501),
+    ("PUT", {}, {"content-range": "bytes 0-4/7"}, 501), ("DELETE", {}, {"if-none-match": "*"}, 501),
+    ("PUT", {}, {"if-unmodified-since": "Mon, 01 Jan 2001 00:00:00 GMT"}, 501), ("PUT", {"versionId": "null"}, {}, 501),
+    ("PUT", {"tagging": "", "acl": ""}, {}, 400), ("DELETE", {"versionId": ""}, {}, 400),
+    ("PUT", {}, {"x-amz-storage-class": "NONSENSE"}, 400), ("PUT", {}, {"x-amz-tagging": "a=1&a=2"}, 400),
+    ("PUT", {"x-amz-meta-a": "1"}, {"x-amz-meta-a": "2"}, 400), ("PUT", {"x-amz-meta-a b": "1"}, {}, 400),
+    ("PUT", {"content-type": "a\r\nb: c"}, {}, 400), ("GET", {"response-content-type": "a\rb"}, {}, 400),
+])
+def test_a_refused_request_changes_nothing(door: Door, method: str, query: Any, headers: Any, status: int) -> None:
+    version = door("PUT", "/photos/kept", b"content").headers["x-amz-version-id"]
+    assert door(method, "/photos/kept", b"other" * (method == "PUT"), query, headers).status == status
+    assert door("HEAD", "/photos/kept").headers["x-amz-version-id"] == version
+
+
+def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: Door) -> None:
+    door("PUT", "/photos/logo", b"content")
+    assert door("GET", "/photos/logo", query={"1735000000": "", "v": "2"}).body == b"content"
+    assert door("GET", "/photos", query={"next-year": ""}).outcome == (501, "NotImplemented")
+
+
+@pytest.mark.parametrize(("method", "path", "query", "body"), [
+    ("PUT", "/report.pdf", {"x-id": "PutObject"}, b""), ("PUT", "/report.pdf", {}, b"%PDF"),
+    ("PUT", "/2024/report.pdf", {}, b"%PDF"), ("DELETE", "/photos", {"x-id": "DeleteObject"}, b""),
+    ("GET", "/", {"list-type": "2"}, b""),
+])
+def test_a_bucket_in_an_unknown_host_name(door: Door, method: str, path: str, query: Any, body: bytes) -> None:
+    answer = door(method, path, body, query, {"host": "photos.s3.example"})
+    assert answer.status in (400, 404) and b"[s3] domains" in answer.body and b"path style" in answer.body
+    assert door("GET", "/").texts("}Name") == ["photos"]
+
+
+@pytest.mark.parametrize("value", ["Łódź", "two\r\nlines", "a\0b"])
+def test_metadata_from_a_form_can_be_read(door: Door, s3: Any, port: int, value: str) -> None:
+    answer = form(s3, port, "a b/ż?", {"x-amz-meta-n": value, "success_action_status": "201"})
+    assert answer.texts("Location") == [answer.headers["Location"]] == [f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"]
+    assert str(make_header(decode_header(door("HEAD", "/photos/a b/ż?").headers["x-amz-meta-n"]))) == value
+
+
+def test_a_form_is_refused_for_what_a_put_is_refused_for(door: Door, s3: Any, port: int) -> None:
+    for fields, status in (
+        ({"x-amz-write-offset-bytes": "1"}, 501), ({"x-amz-copy-source": "photos/source"}, 501),
+        ({"if-none-match": "*"}, 501), ({"cache-control": "a\nb"}, 400), ({"redirect": "http://a/\r\nb: c"}, 400),
+        ({"content-md5": "A" * 22 + "=="}, 400), ({"acl": "private", "x-amz-acl": "public-read"}, 400),
+    ):
+        assert form(s3, port, "refused", fields).status == status, fields
+    assert door("HEAD", "/photos/refused").status == 404
+
+
+def test_any_file_name_can_be_offered(door: Door) -> None:
+    door("PUT", "/photos/named", b"content")
+    wanted = 'attachment; filename="d\u2019été.pdf"'
+    got = presigned(door, "GET", "/photos/named", {"response-content-disposition": wanted})
+    assert got.headers["Content-Disposition"].encode("latin-1").decode() == wanted
+
+
+def test_what_an_older_version_stored_from_a_form_can_be_read(door: Door, node: Node) -> None:
+    door("PUT", "/photos/old", b"content")
+    row = next(it for it in buckets.rows(node, "object", "photos") if it.place.key == "old")
+    stored = {"meta": {"n": "Łódź", "bad\nname": "x"}, "headers": {"Content-Disposition": "a\r\nX: ż"}}
+    buckets.change(node, (Place("object", "photos", "old"), json.loads(row.value) | stored))
+    got = door("GET", "/photos/old")
+    assert (got.body, got.headers["x-amz-missing-meta"], got.headers["X"]) == (b"content", "1", None)
+
+
+def test_version_2_signs_every_selector(s3: Any, port: int) -> None:
+    assert routing.SUBRESOURCES - routing.NOT_IMPLEMENTED <= signing.SUBRESOURCES
+    target = url_v2(s3, "put_object", Key="held")
+    assert send(port, "PUT", target, b"content").status == 200
+    for more in ("legal-hold", "retention", "x-amz-object-lock-legal-hold=ON"):
+        body = b"<LegalHold><Status>ON</Status></LegalHold>"
+        assert send(port, "PUT", f"{target}&{more}", body).outcome == (403, "SignatureDoesNotMatch")
+
+
+def test_version_2_inputs_cannot_be_joined_to_remove_one(s3: Any, port: int) -> None:
+    path, _, text = url_v2(s3, "put_object", Key="joined", Metadata={"a": "1"}, Tagging="must=stay").partition("?")
+    query = dict(parse_qsl(text))
+    query["x-amz-meta-a"] += "\nx-amz-tagging:" + query.pop("x-amz-tagging")
+    assert send(port, "PUT", f"{path}?{urlencode(query, quote_via=quote)}").outcome == (403, "AccessDenied")
+
+
+def test_creating_ones_own_bucket_again(s3: Any, door: Door) -> None:
+    s3.put_bucket_acl(Bucket="photos", ACL="private")
+    s3.create_bucket(Bucket="photos")  # signed for us-east-1
+    assert door("PUT", "/photos").outcome == (409, "BucketAlreadyOwnedByYou")
+    with pytest.raises(ClientError, match="BucketAlreadyOwnedByYou"):
+        s3.create_bucket(Bucket="photos", ACL="public-read")
+
+
+def test_a_bucket_takes_fifty_tags(s3: Any) -> None:
+    s3.put_bucket_tagging(Bucket="photos", Tagging={"TagSet": [{"Key": str(it), "Value": ""} for it in range(50)]})
+    assert len(s3.get_bucket_tagging(Bucket="photos")["TagSet"]) == 50
