@@ -7,7 +7,7 @@ import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from p2pfs.doors.s3 import cors, documents, forms, lifecycle, locking, naming, policies, posting, signing
+from p2pfs.doors.s3 import cors, documents, forms, inputs, lifecycle, locking, naming, policies, posting, signing
 from p2pfs.doors.s3.bodies import Payload
 from p2pfs.doors.s3.refusals import S3Error
 
@@ -35,6 +35,7 @@ def parse_request(data: bytes) -> signing.Claim | None:
     path, _, query = target.partition("?")
     headers = _headers(rest)
     naming.locate(path, headers.get("host", ""), ["s3.example"])
+    inputs.from_query(method, query, headers)
     return signing.read_claim(method, path, query, headers, NOW)
 
 

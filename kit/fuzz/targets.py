@@ -84,8 +84,8 @@ TARGETS: dict[str, Target] = {target.name: target for target in (
             '"size":', '"key":"', '"}\n', "..", "/", *_JSON)),
     # what HTTP clients ask for
     Target("http", gateway.parse_requests, (ProtocolError,), gateway.check_requests,
-           ("GET / HTTP/1.1\r\n", "Content-Length: 3\r\n", "Transfer-Encoding: chunked\r\n", "\r\n\r\n", "3\r\nabc\r\n",
-            "0\r\n\r\n", "Expect: 100-continue\r\n"), limit_bytes=256 * 1024),
+           ("GET / HTTP/1.1\r\n", "Host: x\r\n", "Content-Length: 3\r\n", "Transfer-Encoding: chunked\r\n", "\r\n\r\n",
+            "3\r\nabc\r\n", "0\r\n\r\n", "Expect: 100-continue\r\n"), limit_bytes=256 * 1024),
     Target("path", gateway.parse_path, (UsageError,), gateway.check_path, ("/", "..", ".", *_CIDS), limit_bytes=8192),
     Target("range", gateway.parse_range, (UsageError,), gateway.check_range, ("bytes=", "-", ",", "0", "999"),
            limit_bytes=8192),

@@ -103,7 +103,7 @@ def test_a_real_checksum_in_a_url_is_verified(door: Door) -> None:
     ("PUT", {}, {"x-amz-next-year": "1"}, 501), ("PUT", {"X-Amz-Next-Year": "1"}, {}, 501),
     ("DELETE", {}, {"x-amz-copy-source": "photos/a"}, 501), ("DELETE", {"acl": ""}, {}, 501),
     ("PUT", {}, {"content-range": "bytes 0-4/7"}, 501), ("DELETE", {}, {"if-none-match": "*"}, 501),
-    ("PUT", {}, {"if-unmodified-since": "Mon, 01 Jan 2001 00:00:00 GMT"}, 501), ("PUT", {"versionId": "null"}, {}, 501),
+    ("PUT", {}, {"if-unmodified-since": "Mon, 01 Jan 2001 00:00:00 GMT"}, 412), ("PUT", {"versionId": "null"}, {}, 501),
     ("PUT", {"tagging": "", "acl": ""}, {}, 400), ("DELETE", {"versionId": ""}, {}, 400),
     ("PUT", {}, {"x-amz-storage-class": "NONSENSE"}, 400), ("PUT", {}, {"x-amz-tagging": "a=1&a=2"}, 400),
     ("PUT", {"x-amz-meta-a": "1"}, {"x-amz-meta-a": "2"}, 400), ("PUT", {"x-amz-meta-a b": "1"}, {}, 400),

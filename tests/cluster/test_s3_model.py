@@ -42,7 +42,9 @@ HARMLESS = {
     r".*\.TransitionDefaultMinimumObjectSize": "rules with transitions are refused",
     r".*\.OptionalObjectAttributes": "it asks for the restore status, and no object is archived",
     r"CopyObject\.AnnotationDirective": "no object has annotations",
-    r"Put\w+Acl\..*(DisplayName|EmailAddress)": "the ID or the URI beside it says who is meant",
+    r"Put\w+Acl\..*(DisplayName|EmailAddress|Type)": "the ID or the URI beside it says who is meant",
+    r"(CompleteMultipartUpload|ListParts)\.SSECustomer(Algorithm|Key)":
+        "nothing is encrypted or decrypted; with its MD5, which botocore omits here, the key is checked",
     r"(Put|Delete)(Bucket|Public|Object(Acl|Tagg|Ret|Le|Lock|s))\w*\.ChecksumAlgorithm":
         "it only selects the checksum header that the SDK adds, and ContentMD5 shows that the body is checked",
 }

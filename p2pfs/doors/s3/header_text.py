@@ -25,13 +25,8 @@ def check_value(name: str, value: str) -> str:
     return value
 
 
-def encode(name: str, value: str) -> str:
-    """The value as it is sent, one character for each byte. What came in a header goes back unchanged.
-
-    Other user metadata is encoded by RFC 2047, as at Amazon. Standard headers are sent as UTF-8, which browsers read.
-    """
+def encode_metadata(value: str) -> str:
+    """A value that came in a header goes back unchanged. Any other is encoded by RFC 2047, as at Amazon."""
     if not _NOT_IN_HEADER.search(value):
         return value
-    if name.startswith(META):
-        return f"=?UTF-8?B?{base64.b64encode(value.encode(errors='replace')).decode()}?="
-    return _CONTROL.sub(" ", value).encode(errors="replace").decode("latin-1")
+    return f"=?UTF-8?B?{base64.b64encode(value.encode(errors='replace')).decode()}?="

@@ -20,7 +20,7 @@ from p2pfs.doors.s3.bodies import Payload, kept_encoding
 from p2pfs.doors.s3.checksums import ALGORITHMS, encode
 from p2pfs.doors.s3.conditions import check_read, write_check
 from p2pfs.doors.s3.documents import check_tags, document
-from p2pfs.doors.s3.header_text import META, check_value, is_name
+from p2pfs.doors.s3.header_text import META, check_value, encode_metadata, is_name
 from p2pfs.doors.s3.ranges import select_range
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
@@ -202,7 +202,7 @@ def get(asked: Asked) -> Response:
 
 def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
     """Older versions stored names from forms that no header can have. As at Amazon, those are only counted."""
-    headers = {META + name: value for name, value in meta.items() if is_name(META + name)}
+    headers = {META + name: encode_metadata(value) for name, value in meta.items() if is_name(META + name)}
     if len(headers) < len(meta):
         headers["x-amz-missing-meta"] = str(len(meta) - len(headers))
     return headers

@@ -7,7 +7,6 @@ from http import HTTPStatus
 from typing import Any
 
 from p2pfs.doors.pouring import Content
-from p2pfs.doors.s3 import header_text
 
 NO_CONTENT = frozenset((HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED))
 _LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus}
@@ -30,8 +29,5 @@ class Response:
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """As WSGI has it."""
-        headers = [*self.headers.items()]
-        if not ((text := "".join(self.headers.values())).isascii() and text.isprintable()):
-            headers = [(name, header_text.encode(name, value)) for name, value in headers]
-        start_response(_LINES[self.status_code], headers)
+        start_response(_LINES[self.status_code], [*self.headers.items()])
         return self.content if isinstance(self.content, Content) else (self.content,)

@@ -11,7 +11,7 @@ from p2pfs.doors.s3.access import need, opening
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 from p2pfs.doors.s3.naming import VIRTUAL_HOST_HINT, check_bucket
-from p2pfs.doors.s3.objects import MOST_OBJECT_TAGS, answer, require_content
+from p2pfs.doors.s3.objects import MOST_OBJECT_TAGS, answer, require_content, version_header
 from p2pfs.doors.s3.permissions import OWNERSHIP, read_ownership
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
@@ -115,10 +115,10 @@ def tagging(asked: Asked) -> Response:
         return Response(status=204)
     found = require_content(asked, shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
     if asked.method == "GET":
-        return _tags(found.tags)
+        return _tags(found.tags, version_header(found))
     tags = _read_tags(asked, MOST_OBJECT_TAGS)
     shelves.describe(asked.bucket, found, lambda it: it.but(tags=tags))
-    return Response(status=200 if asked.method == "PUT" else 204)
+    return Response(status=200 if asked.method == "PUT" else 204, headers=version_header(found))
 
 
 def _read_tags(asked: Asked, most: int) -> dict[str, str]:
@@ -127,8 +127,9 @@ def _read_tags(asked: Asked, most: int) -> dict[str, str]:
     return read_tagging(asked.document(), most)
 
 
-def _tags(tags: dict[str, str]) -> Response:
-    return answer("Tagging", [("TagSet", [("Tag", [("Key", key), ("Value", tags[key])]) for key in sorted(tags)])])
+def _tags(tags: dict[str, str], headers: dict[str, str] | None = None) -> Response:
+    tag_set = [("Tag", [("Key", key), ("Value", tags[key])]) for key in sorted(tags)]
+    return answer("Tagging", [("TagSet", tag_set)], headers)
 
 
 LACKING = {
