@@ -50,7 +50,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Source]:
             s3.create_bucket(Bucket=name, ObjectLockEnabledForBucket=name == "locked")
         s3.put_bucket_tagging(Bucket="plain", Tagging={"TagSet": [{"Key": "team", "Value": "a"}]})
         s3.put_object(Bucket="plain", Key="ü/small", Body=b"small", Metadata={"a": "b"}, Tagging="x=y",
-                      ContentType="a/b")
+                      ContentType="a/b", StorageClass="STANDARD_IA")
         s3.put_object(Bucket="plain", Key="empty", Body=b"")
         name = {"Bucket": "plain", "Key": "big"}
         name["UploadId"] = s3.create_multipart_upload(**name)["UploadId"]
@@ -92,6 +92,7 @@ def test_a_new_cluster_gets_everything_back(source: Source, tmp_path: Path) -> N
         for name in BUCKETS:
             assert contents(boto(a), name) == contents(source.s3, name)
         assert [row.value for row in rows(a, "bucket")] == [row.value for row in rows(source.node, "bucket")][:3]
+        assert boto(a).head_object(Bucket="plain", Key="ü/small")["StorageClass"] == "STANDARD_IA"
         assert not rows(a, "upload", "plain")
         for node in (a, b):
             held = {path.name for path in node.data_dir.glob("blocks/???/*")}

@@ -173,6 +173,38 @@ def test_bad_values_are_refused(door: Door) -> None:
         assert door("GET", "/parts/small", query={"uploadId": odd}).status in (400, 404)
 
 
+def test_the_storage_class_is_that_of_the_request(door: Door) -> None:
+    upload = Upload(door, "class/parts", {CLASS: "GLACIER_IR"})
+    assert upload.part(1, SMALL).status == 200
+    assert door("GET", upload.path, query=upload.query).texts("StorageClass") == ["GLACIER_IR"]
+    assert door("GET", "/parts", query={"uploads": "", "prefix": "class/"}).texts("StorageClass") == ["GLACIER_IR"]
+    assert upload.complete("").status == 200
+    assert door("PUT", "/parts/class/plain", headers={SOURCE: upload.path}).status == 200
+    assert door("PUT", "/parts/class/rare", headers={SOURCE: upload.path, CLASS: "STANDARD_IA"}).status == 200
+    for query in ({}, {"list-type": "2"}, {"versions": ""}):
+        listed = door("GET", "/parts", query={"prefix": "class/", **query})
+        assert listed.texts("StorageClass") == ["GLACIER_IR", "STANDARD", "STANDARD_IA"]
+    found = door("GET", upload.path, b"", {"attributes": ""}, {"x-amz-object-attributes": "StorageClass"})
+    assert found.texts("StorageClass") == ["GLACIER_IR"]
+
+
+def test_later_requests_may_repeat_the_headers_of_their_upload(door: Door) -> None:
+    headers = {"x-amz-meta-a": "1", "x-amz-acl": "private", CLASS: "STANDARD_IA", "x-amz-tagging": "k=v"}
+    upload = Upload(door, "repeated", headers)
+    assert upload.part(1, SMALL, headers).status == 200
+    for other in ({"x-amz-meta-a": "2"}, {"x-amz-meta-b": "1"}, {CLASS: "STANDARD"}, {"x-amz-tagging": "k=w"},
+                  {"x-amz-object-lock-legal-hold": "ON"}):
+        assert upload.part(1, SMALL, other).outcome == (400, "InvalidRequest"), other
+        assert upload.complete("", headers=other).outcome == (400, "InvalidRequest"), other
+    assert upload.complete("", headers=headers).status == 200
+
+
+def test_a_source_need_not_be_escaped_where_that_is_unambiguous(door: Door) -> None:
+    assert door("PUT", "/parts/100% é", SMALL).status == 200
+    for source in ("/parts/100%25%20%C3%A9?versionId=null", "parts/100% %C3%A9"):
+        assert door("PUT", "/parts/copied", headers={SOURCE: source}).status == 200
+
+
 def test_buckets_by_region(door: Door) -> None:
     assert "parts" in door("GET", "/", query={"bucket-region": "p2pfs"}).texts("}Name")
     assert door("GET", "/", query={"bucket-region": "eu-west-1"}).texts("}Name") == []

@@ -8,7 +8,7 @@ from typing import Any
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.checksums import elements, elements_with_type
 from p2pfs.doors.s3.multipart import whole
-from p2pfs.doors.s3.objects import answer, version_header
+from p2pfs.doors.s3.objects import answer, require_content, version_header
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.responses import Response
 from p2pfs.doors.s3.rows import Object
@@ -22,8 +22,7 @@ MOST_PARTS = 1000
 def attributes(asked: Asked) -> Response:
     """Those that the client names."""
     found = asked.shelves.object(asked.bucket, asked.key, named_version(asked.query))
-    if not found.cid:
-        raise S3Error("MethodNotAllowed", headers=found.mark_headers, ResourceType="DeleteMarker")
+    require_content(asked, found)
     check_key(found.seal, read_key(asked.headers))
     known: dict[str, Any] = {
         "ETag": found.etag, "Checksum": elements_with_type(found.sums) or None, "ObjectParts": _parts(asked, found),

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Generator, Iterable, Mapping
 from typing import Any, NamedTuple
-from urllib.parse import unquote_to_bytes
+from urllib.parse import unquote
 
 from p2pfs.core.rights import Right
 from p2pfs.doors.api.uploads import Upload
-from p2pfs.doors.s3 import access, acls, checksums, objects, sealing
+from p2pfs.doors.s3 import access, acls, checksums, sealing
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.checksums import ALGORITHMS, COMPOSITE, encode
 from p2pfs.doors.s3.conditions import check_read, write_check
@@ -34,10 +35,12 @@ class Source(NamedTuple):
 
 def parse_source(text: str) -> Source:
     """`[/]BUCKET/KEY[?versionId=ID]`, percent-encoded. Raises S3Error InvalidArgument, KeyTooLongError."""
+    with contextlib.suppress(UnicodeError):
+        text = text.encode("latin-1").decode()  # a header has bytes as Latin-1
     path, has_query, query = text.partition("?")
     name, _, version_id = query.partition("=")
     try:
-        path, version_id = (unquote_to_bytes(it.encode("latin-1")).decode() for it in (path, version_id))
+        path, version_id = (unquote(it, errors="strict") for it in (path, version_id))
     except UnicodeError:
         raise S3Error("InvalidArgument", f"{SOURCE} must be percent-encoded UTF-8", ArgumentName=SOURCE) from None
     bucket, _, key = path.removeprefix("/").partition("/")
@@ -95,11 +98,6 @@ def checksums_of(asked: Asked, found: Object, key: CustomerKey | None, names: It
     if missing := [name for name, value in sums.items() if not value]:
         sums |= checksums.compute(missing, reader(asked, found, key)(0, found.length) if found.length else ())
     return sums
-
-
-def put(asked: Asked) -> Response:
-    """PutObject, and CopyObject."""
-    return copy(asked) if SOURCE in asked.headers else objects.put(asked)
 
 
 def copy(asked: Asked) -> Response:

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.core.rights import Right
 from p2pfs.doors.node import Node
-from p2pfs.doors.s3 import access, locking
+from p2pfs.doors.s3 import access
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.conditions import ANYTHING, Wanted
 from p2pfs.doors.s3.documents import Doomed, read_delete
@@ -52,11 +52,6 @@ def delete(asked: Asked) -> Response:
 
 def _removal(asked: Asked, key: str, version_id: str, wanted: Wanted) -> Removal:
     return Removal(key, version_id, wanted, bool(version_id) and access.may_bypass_governance(asked, key, version_id))
-
-
-def ends_governance(asked: Asked) -> bool:
-    """Does the client want to end locks before their time, as far as it may?"""
-    return asked.headers.get(locking.BYPASS, "").lower() == "true" and asked.may(Right.ADMINISTER)
 
 
 def delete_many(asked: Asked) -> Response:

@@ -42,6 +42,11 @@ _RANGE = re.compile("bytes=([0-9]{1,15})-([0-9]{1,15})")
 _UPLOAD_ID = re.compile("[0-9a-f]{14}")
 SIZE = "x-amz-mp-object-size"
 INITIATED = "x-amz-if-match-initiated-time"
+REPEATED = {
+    "x-amz-meta-*": "meta", "x-amz-acl": "acl", "x-amz-storage-class": "storage", "x-amz-tagging": "tags",
+    locking.MODE: "lock", locking.UNTIL: "lock", locking.HOLD: "lock",
+}
+"""Headers of CreateMultipartUpload that some clients send again with later requests, and the fields that they set."""
 
 
 def begin(asked: Asked) -> Response:
@@ -67,6 +72,7 @@ def put_part(asked: Asked) -> Response:
     """UploadPart, and UploadPartCopy."""
     part = Object("", 0, asked.node.stamp_ms(), _part_number(asked))
     place, upload = _find(asked)
+    _check_repeated(asked, upload)
     key, declared = read_key(asked.headers), algorithm_of(upload.sums)
     check_key(upload.seal, key)
     if SOURCE in asked.headers:
@@ -81,6 +87,18 @@ def put_part(asked: Asked) -> Response:
     _write_part(asked, place, part_checksums.with_sums(part, sums, key))
     headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
     return Response(status=200, headers={"ETag": f'"{part.etag}"', **headers, **key_headers(key)})
+
+
+def _check_repeated(asked: Asked, upload: Object) -> None:
+    """Raises S3Error InvalidRequest for a header in REPEATED that would change the upload."""
+    names = {"x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in asked.headers} & REPEATED.keys()
+    if not names:
+        return
+    described = describe(asked, asked.headers)
+    for name in sorted(names):
+        again, first = (getattr(it, REPEATED[name]) for it in (described, upload))
+        if not (again.items() <= first.items() if isinstance(again, dict) else again == first):
+            raise S3Error("InvalidRequest", f"{name} differs from what the upload was created with")
 
 
 def _copy_part(asked: Asked, place: Place, part: Object, key: CustomerKey | None, algorithm: str) -> Response:
@@ -129,6 +147,7 @@ def complete(asked: Asked) -> Response:
         _check_size(asked.headers, written.length)
         part_checksums.verify_again(asked.headers, written)
         return _tell_completed(asked, written)
+    _check_repeated(asked, upload)
     parts = _chosen(chosen, {it.id: it for it in _parts(asked, place)})
     shelves, check = asked.shelves, write_check(asked.headers, asked.key)
     _check_size(asked.headers, sum(it.length for it in parts))

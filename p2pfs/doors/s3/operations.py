@@ -76,7 +76,7 @@ _VERSION = _query("versionId")
 _BYPASS = _amz("bypass-governance-retention")
 _LISTING = _query("prefix delimiter encoding-type")
 _READ = (*_VERSION, *_query("partNumber response-*"), *_CONDITIONS, *_CUSTOMER_KEY, *_amz("checksum-mode"))
-_PART = (*_query("partNumber"), *_CUSTOMER_KEY)
+_PART = (*_query("partNumber"), *_CUSTOMER_KEY, *multipart.REPEATED)
 
 OPERATIONS = (
     Operation("ListBuckets", "GET", SERVICE, "", READ, "ListAllMyBuckets", listings.buckets,
@@ -179,7 +179,7 @@ OPERATIONS = (
     Operation("ListParts", "GET", OBJECT, "uploadId", READ, "ListMultipartUploadParts", multipart.parts,
               (*_query("max-parts part-number-marker"), *_CUSTOMER_KEY)),
     Operation("CompleteMultipartUpload", "POST", OBJECT, "uploadId", STORE, "PutObject", multipart.complete,
-              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *_amz("mp-object-size"))),
+              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *multipart.REPEATED, *_amz("mp-object-size"))),
     Operation("AbortMultipartUpload", "DELETE", OBJECT, "uploadId", STORE, "AbortMultipartUpload", multipart.abort,
               _amz("if-match-initiated-time")),
 )

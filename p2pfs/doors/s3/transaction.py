@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from p2pfs.core.buckets import OBJECT
 from p2pfs.core.ledger import ABSENT, FIRST_VERSION, MAX_ROWS, THERE, Change, Place, weight
 from p2pfs.doors.node import Node
 
@@ -105,10 +106,24 @@ class Transaction:
             )
             if found or end is None:
                 return found[:limit]
-            page = self._node.rows(after=end, limit=PAGE, until=after.key + "\0", is_old_enough=True)["rows"]
-            for row in page:
-                cached.setdefault(Place(*row[:4]), row)
-            self._scanned[first] = Place(*page[-1][:4]) if len(page) == PAGE else None
+            self._read_page(end)
+
+    def _read_page(self, after: Place) -> None:
+        """Cache the next rows of a key, and those of later keys that the page covers: requests tend to be sorted.
+
+        Versions are cached only after their key's `object` row, whose `seq` then shows whether one was added since.
+        """
+        kind, bucket, key, _ = after
+        page = self._node.rows(after=after, limit=PAGE, is_old_enough=True)["rows"]
+        last = Place(*page[-1][:4]) if len(page) == PAGE else None
+        ends = {key: last if last is not None and last.key == key else None}
+        for its_kind, _, later in self._rows:
+            if its_kind == OBJECT and key < later and (last is None or later < last.key):
+                ends[later] = None
+        self._scanned |= {Place(kind, bucket, name, FIRST_VERSION): end for name, end in ends.items()}
+        for row in page:
+            if row[2] in ends:
+                self._rows[kind, bucket, row[2]].setdefault(Place(*row[:4]), row)
 
 
 def _seq(row: WireRow | None) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
+from collections.abc import Iterable
 from types import SimpleNamespace
 from typing import Any, cast
 from xml.etree import ElementTree
@@ -16,13 +17,13 @@ from p2pfs.core import wire
 from p2pfs.core.ledger import ABSENT, THERE, Change, Place, Row
 from p2pfs.core.verbs import MAX_MESSAGE
 from p2pfs.doors.node import Node
-from p2pfs.doors.s3 import transaction, versions
+from p2pfs.doors.s3 import deletion, transaction, versions
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.conditions import ANYTHING, Wanted
 from p2pfs.doors.s3.deletion import Outcome, Removal, remove_all
 from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Object, bucket_place
-from p2pfs.doors.s3.shelves import Shelves
+from p2pfs.doors.s3.shelves import Shelves, places_of
 from p2pfs.node.names.desk import BATCH_BYTES
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
@@ -148,6 +149,26 @@ def test_a_lock_or_a_write_that_comes_before_the_commit_counts() -> None:
     assert ledger.remove([Removal(it.key, it.version_id) for it in made])[0] == "AccessDenied"
     assert sorted(place[::2] for place in ledger.values()) == [("object", "a"), ("object", "c")]
     assert ledger.shelves.object("b", "c").etag == "new"
+
+
+def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+    ledger = Ledger("Enabled")
+    first = ledger.put("a")
+    ledger.put("z")
+    ledger.put("z", etag="second")
+    third = copy.deepcopy(ledger).put("z")
+    prefetch = transaction.Transaction.prefetch
+
+    def write_first(self: transaction.Transaction, places: Iterable[Place]) -> None:
+        places = list(places)
+        if places == places_of("b", "z", third.version_id):
+            assert ledger.put("z") == third
+        prefetch(self, places)
+
+    monkeypatch.setattr(deletion, "MAX_PLACES", 2)
+    monkeypatch.setattr(transaction.Transaction, "prefetch", write_first)
+    ledger.remove([Removal(it.key, it.version_id) for it in (first, third)])
+    assert ledger.shelves.object("b", "z").etag == "second"
 
 
 def list_versions(ledger: Ledger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
