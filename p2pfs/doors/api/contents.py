@@ -15,7 +15,8 @@ from p2pfs.core.wire import dump_json
 from p2pfs.crypt import is_link
 from p2pfs.doors.api.table import Question
 from p2pfs.doors.api.uploads import Upload, check_form, holding, wanted_sha256
-from p2pfs.doors.failures import refusal
+from p2pfs.doors.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range
+from p2pfs.doors.failures import ConditionFailed, refusal
 from p2pfs.doors.pouring import Content
 
 
@@ -32,24 +33,28 @@ def get(question: Question) -> Response:
     found = node.resolve(ref_of(question))
     if found.type != "file" or found.size is None:
         raise errors.UsageError(f"that is a {found.type}, not a file; /api/v1/ls/REF has the entries of a directory")
-    start, stop, status = 0, found.size, 200
+    current = Validators(str(found.cid))
     headers = {
         "ETag": f'"{found.cid}"', "Accept-Ranges": "bytes", "Cache-Control": "no-cache",
         # What somebody stored must not run as a page of this door, with the cookie of who looks at it.
         "Content-Disposition": f"attachment; filename*=UTF-8''{_file_name(question.word)}",
         "Content-Security-Policy": "sandbox; default-src 'none'",
     }
-    if request.if_none_match.contains(str(found.cid)):
+    failed = failed_precondition(request.headers, current, is_read=True)
+    if failed in NOT_MODIFIED:
         return Response(status=304, headers=headers)
-    if request.range is not None and request.headers.get("If-Range", headers["ETag"]) == headers["ETag"]:
-        part = request.range.range_for_length(found.size)
-        if part is not None:
-            (start, stop), status = part, 206
-            headers["Content-Range"] = f"bytes {start}-{stop - 1}/{found.size}"
-        elif len(request.range.ranges) == 1:
-            refused = refusal(errors.UsageError(f"the file has {found.size} bytes only"), request, 416)
-            refused.headers["Content-Range"] = f"bytes */{found.size}"
-            return refused
+    if failed is not None:
+        raise ConditionFailed(f"{failed} does not hold: the ETag is {found.cid}")
+    try:
+        part = single_range(request.headers, current, found.size) if request.method == "GET" else None
+    except Unsatisfiable:
+        refused = refusal(errors.UsageError(f"the file has {found.size} bytes only"), request, 416)
+        refused.headers["Content-Range"] = f"bytes */{found.size}"
+        return refused
+    start, stop, status = 0, found.size, 200
+    if part is not None:
+        (start, stop), status = part, 206
+        headers["Content-Range"] = part.content_range(found.size)
     content = Content(functools.partial(node.read, found.cid), start, stop - start)
     response = Response(content, status, headers, content_type="application/octet-stream", direct_passthrough=True)
     response.content_length = stop - start
@@ -85,7 +90,8 @@ def _role(question: Question) -> str:
 
 def remove(question: Question) -> list[Removed]:
     """Remove pins."""
-    return question.visit.node.remove(ref_of(question))
+    with holding(question.visit.request, question.visit.node, ref_of(question)):
+        return question.visit.node.remove(question.word)
 
 
 def restore(question: Question) -> list[Restored]:

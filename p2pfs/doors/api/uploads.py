@@ -15,6 +15,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors, green
 from p2pfs.core import wire
+from p2pfs.doors.conditional import Validators, failed_precondition
 from p2pfs.doors.failures import ConditionFailed
 from p2pfs.doors.incoming import Body
 from p2pfs.doors.node import Node
@@ -148,9 +149,10 @@ def holding(request: Request, node: Node, name: str) -> Iterator[Callable[[], No
     def check() -> None:
         newest = next(iter(node.page(1, name=name).pins), None)
         cid = "" if newest is None else str(newest.cid)
-        if "If-None-Match" in request.headers and newest is not None and request.if_none_match.contains(cid):
+        failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
+        if failed == "If-None-Match":
             raise ConditionFailed(f"{name!r} is there already: {cid}")
-        if "If-Match" in request.headers and (newest is None or not request.if_match.contains(cid)):
+        if failed is not None:
             raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which is not what If-Match says")
 
     if name in _claimed:

@@ -13,7 +13,6 @@ from p2pfs.doors.s3.refusals import S3Error
 from p2pfs.doors.s3.rows import Object
 
 T = TypeVar("T")
-_OF_WRITES = frozenset(("if-match", "if-none-match", "if-unmodified-since"))
 _FOR_CACHES = ("Cache-Control", "Expires")
 """A 304 repeats these (RFC 9110, 15.4.5)."""
 
@@ -30,7 +29,7 @@ def check_read(headers: Mapping[str, str], found: Object, prefix: str = "") -> N
 
 def write_check(headers: Mapping[str, str], key: str) -> Callable[[Object | None], None] | None:
     """What raises S3Error if the object before this one does not allow a request to write; None: any does."""
-    if _OF_WRITES.isdisjoint(headers):
+    if "if-match" not in headers and "if-none-match" not in headers:
         return None
 
     def check(newest: Object | None) -> None:
