@@ -13,7 +13,7 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
-from p2pfs.client.arguments import Ref
+from p2pfs.client.arguments import Ref, ref_text
 from p2pfs.client.calls import Answers
 from p2pfs.client.reports import Status
 from p2pfs.core.buckets import BUCKET, OBJECT, SCHEME, may_be_bucket, split_name
@@ -51,23 +51,23 @@ class GuardedNode(Node):
 
     def stat(self, ref: Ref) -> Stat:
         """Raises Forbidden."""
-        if self._may_be_object(str(ref)):
-            self._need("GetObject", str(ref))
+        if self._may_be_object(ref_text(ref)):
+            self._need("GetObject", ref_text(ref))
         return super().stat(ref)
 
     def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
         """Raises Forbidden."""
-        if self._may_be_object(str(ref)):
-            self._need("GetObject", str(ref))
+        if self._may_be_object(ref_text(ref)):
+            self._need("GetObject", ref_text(ref))
         return super().explain(ref)
 
     def ls(self, ref: Ref) -> Answers[Entry, bytes]:
         """An entry's CID gives access to its content, so objects that may not be read are left out."""
         entries = super().ls(ref)
-        if not self._may_be_object(str(ref)):
+        if not self._may_be_object(ref_text(ref)):
             return entries
-        self._need("ListBucket", str(ref))
-        bucket = split_name(str(ref))[0]
+        self._need("ListBucket", ref_text(ref))
+        bucket = split_name(ref_text(ref))[0]
 
         def readable() -> Generator[Entry, None, bytes]:
             yield from (it for it in entries if self._allows("GetObject", bucket, it.name))

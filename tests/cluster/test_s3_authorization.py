@@ -241,6 +241,8 @@ def test_anonymous_http_reads_obey_the_block_and_a_deny(server: Server) -> None:
     assert server.admin("PUT", path, block, {"publicAccessBlock": ""}).status == 200
     assert statuses("open") == {403} and listed() == []
     assert [server.http(f"/api/v1/ls/{it}{name}").status for it in ("", "s3://")] == [403, 403]
+    with_bom = [f"/api/v1/{it}/%EF%BB%BF{name}/open" for it in ("stat", "explain", "ls")]  # the client strips it
+    assert {server.http(it).status for it in with_bom} == {403}
     assert statuses("open", {"Cookie": f"p2pfs-{server.http_port}=stale"}) == {403}
     with Client(str(server.node.control)) as client:
         token = client.token(role="read", expires_s=600).token
