@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.doors import conditional, proxies
 from p2pfs.doors.incoming import Body, Head, Incoming
 from p2pfs.doors.ipfs import address, formats, names, ranges
 from p2pfs.doors.ipfs.address import Address
@@ -109,3 +111,20 @@ def check_name(data: bytes) -> None:
     assert shown.isprintable()
     names.type_by_name(name)
     names.type_by_content(data, is_all=True)
+
+
+def check_conditions(data: bytes) -> None:
+    """No value of a conditional header raises."""
+    text, current = data.decode("latin-1"), conditional.Validators("abc", datetime(2027, 1, 1, tzinfo=UTC))
+    for name in ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since"):
+        assert conditional.failed_precondition({name: text}, current, is_read=True) in (None, name.title())
+    conditional.range_header({"if-range": text}, current)
+
+
+def check_forwarded(data: bytes) -> None:
+    """A peer that is not trusted keeps its address, and the number of sources is bounded."""
+    fields = dict.fromkeys(("x-forwarded-for", "x-forwarded-proto", "forwarded"), data.decode("latin-1"))
+    trusted = proxies.Proxies(["10.0.0.0/8"])
+    assert len(proxies.sources(trusted.origin("10.0.0.1", fields))) == 1
+    found = proxies.sources(trusted.origin("192.0.2.1", fields))
+    assert found[0] == "192.0.2.1" and len(found) <= 1 + 2 * proxies.MAX_HOPS

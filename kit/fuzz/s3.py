@@ -7,7 +7,19 @@ import io
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from p2pfs.doors.s3 import cors, documents, forms, inputs, lifecycle, locking, naming, policies, posting, signing
+from p2pfs.doors.s3 import (
+    copying,
+    cors,
+    documents,
+    forms,
+    inputs,
+    lifecycle,
+    locking,
+    naming,
+    policies,
+    posting,
+    signing,
+)
 from p2pfs.doors.s3.bodies import Payload
 from p2pfs.doors.s3.refusals import S3Error
 
@@ -35,6 +47,8 @@ def parse_request(data: bytes) -> signing.Claim | None:
     path, _, query = target.partition("?")
     headers = _headers(rest)
     naming.locate(path, headers.get("host", ""), ["s3.example"])
+    if copying.SOURCE in headers:
+        copying.parse_source(headers[copying.SOURCE])
     inputs.from_query(method, query, headers)
     return signing.read_claim(method, path, query, headers, NOW)
 
@@ -82,7 +96,10 @@ def parse_policy(data: bytes) -> object:
 
 def parse_bucket_policy(data: bytes) -> object:
     """What a bucket's policy says of a request."""
-    return policies.decide(data.decode(errors="replace"), "key", "GetObject", "b/a", {"s3:prefix": "a"}.get)
+    text = data.decode(errors="replace")
+    decision = policies.decide(text, "key", "GetObject", "b/a", {"s3:prefix": "a"}.get)
+    policies.validate(text, "b", {"key": "store"}.get)
+    return decision
 
 
 def _headers(lines: list[str]) -> dict[str, str]:

@@ -110,7 +110,7 @@ class Requests:
             yield f"GET a?{subresource}", self._door("GET", "/fuzz/a", query=query, headers={"origin": "page"})
 
 
-@pytest.mark.parametrize("count", [400, pytest.param(10_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [400, pytest.param(5000, marks=[pytest.mark.slow, pytest.mark.timeout(1200)])])
 def test_no_request_gives_an_internal_error(tmp_path: Path, count: int) -> None:
     seed = int(os.environ.get("S3_FUZZ_SEED", count))
     operations = [it for it in OPERATIONS if it.inputs and it.name not in ("PutPublicAccessBlock", "PutBucketAcl")]

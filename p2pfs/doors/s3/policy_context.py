@@ -137,6 +137,8 @@ class Check(NamedTuple):
         if name == "x-amz-acl":
             body = self.asked.document() if self._is_put_of("acl") else b""
             return acls.of_request(headers, body) or headers.get(name)
+        if name == "x-amz-storage-class" and name in headers:
+            return headers[name].upper()
         if name == SOURCE and name in headers:
             return unquote(headers[name].partition("?")[0]).removeprefix("/")
         return headers.get(name)
