@@ -117,14 +117,15 @@ def send(port: int, method: str, target: str, body: bytes = b"", headers: Mappin
         return Answer(answer.status, answer.headers, answer.read())
 
 
-def post_form(port: int, target: str, fields: Mapping[str, str], content: bytes = b"content") -> Answer:
+def post_form(port: int, target: str, fields: Mapping[str, str], content: bytes = b"content",
+              headers: Mapping[str, str] = {}) -> Answer:
     """Upload as a browser does."""
     parts = [(name, value.encode(errors="surrogateescape")) for name, value in fields.items()] + [("file", content)]
     body = b"".join(
         b'--BOUNDARY\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n' % (name.encode(), value)
         for name, value in parts
     )
-    headers = {"Content-Type": "multipart/form-data; boundary=BOUNDARY"}
+    headers = {"Content-Type": "multipart/form-data; boundary=BOUNDARY", **headers}
     return send(port, "POST", target, body + b"--BOUNDARY--\r\n", headers)
 
 

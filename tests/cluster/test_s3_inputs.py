@@ -149,6 +149,29 @@ def test_a_form_is_refused_for_what_a_put_is_refused_for(door: Door, s3: Any, po
     assert door("HEAD", "/photos/refused").status == 404
 
 
+def test_a_signed_form_takes_no_inputs_from_outside_its_policy(door: Door, s3: Any, port: int) -> None:
+    fields = s3.generate_presigned_post("photos", "outside")["fields"]
+    for name, value in INPUTS.items():
+        assert post_form(port, f"/photos?{urlencode({name: value})}", fields).outcome == (403, "AccessDenied"), name
+        assert post_form(port, "/photos", fields, headers={name: value}).outcome == (403, "AccessDenied"), name
+    assert door("HEAD", "/photos/outside").status == 404
+    fields = s3.generate_presigned_post("photos", "outside", {"acl": "private"}, [{"acl": "private"}])["fields"]
+    assert post_form(port, "/photos", fields, headers={"x-amz-acl": "private"}).status == 204
+
+
+@pytest.mark.parametrize("host", ["xn--", "my_host:9000"])
+def test_the_location_of_a_form_has_the_host_as_it_was_sent(s3: Any, port: int, host: str) -> None:
+    answer = post_form(port, "/photos/", s3.generate_presigned_post("photos", "k")["fields"], headers={"Host": host})
+    assert answer.headers["Location"] == f"http://{host}/photos/k"
+
+
+def test_a_write_that_lost_its_selector_is_not_taken_for_another(door: Door) -> None:
+    door("PUT", "/photos/kept", b"content")
+    for method, name in (("PUT", "CopyObject"), ("PUT", "UploadPart"), ("DELETE", "AbortMultipartUpload")):
+        assert door(method, "/photos/kept", query={"x-id": name}).outcome == (400, "InvalidArgument"), name
+    assert door("GET", "/photos/kept").body == b"content"
+
+
 def test_any_file_name_can_be_offered(door: Door) -> None:
     door("PUT", "/photos/named", b"content")
     wanted = 'attachment; filename="d\u2019été.pdf"'

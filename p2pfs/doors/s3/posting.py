@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from p2pfs.doors.s3 import signing
+from p2pfs.doors.s3 import inputs, signing
 from p2pfs.doors.s3.asking import Asked
 from p2pfs.doors.s3.bodies import Payload
 from p2pfs.doors.s3.documents import document
@@ -50,10 +50,19 @@ def read_form(asked: Asked) -> None:
     form = Form(asked.body, asked.headers.get("content-type", ""))
     if not SIGNING.isdisjoint(form.fields):
         asked.sign(signing.read_form(form.fields))
+        _refuse_unsigned(asked.headers, form)
     key = form.fields.get("key", "").replace("${filename}", form.filename)
     if not key:
         raise S3Error("InvalidArgument", "Bucket POST must contain a field named 'key'", ArgumentName="key")
     asked.adopt_form(form, check_key(key))
+
+
+def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
+    """A policy covers only fields. An input in a header or in the query would get the signer's permissions, too."""
+    covered = {*inputs.from_form(form.fields), *inputs.SIGNATURE, "x-amz-user-agent"}
+    if unsigned := [name for name in headers if name.startswith("x-amz-") and name not in covered]:
+        raise S3Error("AccessDenied", f"With a signed form, {min(unsigned)} must be a field that its policy names",
+                      HeadersNotSigned=", ".join(sorted(unsigned)))
 
 
 def post(asked: Asked) -> Response:
@@ -135,7 +144,8 @@ def _condition(it: Any) -> tuple[str, Any, Any]:
 
 
 def _respond(asked: Asked, written: Object, redirect: str, status: str) -> Response:
-    etag, location = written.validators["ETag"], f"{asked.request.base_url.rstrip('/')}/{quote(asked.key)}"
+    bucket_url = f"{asked.request.scheme}://{asked.headers.get('host', '')}{asked.path.rstrip('/')}"
+    etag, location = written.validators["ETag"], f"{bucket_url}/{quote(asked.key)}"
     headers = {"ETag": etag, "Location": location, **version_header(written)}
     if redirect:
         url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")

@@ -72,6 +72,10 @@ def check_inputs(operation: Operation, query: Mapping[str, str], headers: Collec
             _check_names(operation, tuple(f"?{name}" for name, value in query.items() if not value))
         return
     _check_names(operation, (*(f"?{name}" for name in query), *(it for it in headers if it.startswith(_GUARDED))))
+    if operation.target == OBJECT and (named := query.get("x-id", operation.name)) != operation.name:
+        # Without its upload ID or source, an abort would delete the object, and a copy would empty it.
+        raise S3Error("InvalidArgument", f"x-id names {named[:80]}, but the other inputs are those of "
+                                         f"{operation.name}; nothing was changed", ArgumentName="x-id")
     if query.get("versionId") == "":
         raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
 
