@@ -249,3 +249,12 @@ def test_anonymous_http_reads_obey_the_block_and_a_deny(server: Server) -> None:
         assert statuses("secret", {"Authorization": f"Bearer {token}"}) == {200}
         client.store(io.BytesIO(b"a pin"), name=f"{name}/pinned")
     assert server.http(f"/pins/{name}/pinned").body == b"a pin", "a pin is not an object"
+
+
+def test_another_spelling_of_a_header_does_not_evade_a_deny(server: Server) -> None:
+    path = server.bucket()
+    server.admin("PUT", f"{path}/ż", b"content")
+    server.policy(path, deny("PutObject", Condition={"StringEquals": {"s3:x-amz-storage-class": "GLACIER"}}),
+                  deny("PutObject", Condition={"StringEquals": {"s3:x-amz-copy-source": f"{path}/ż"}}))
+    for headers in ({"x-amz-storage-class": "glacier"}, {"x-amz-copy-source": f"{path}/ż".encode().decode("latin-1")}):
+        assert server.store("PUT", f"{path}/k", headers=headers).outcome == DENIED, headers

@@ -187,6 +187,8 @@ def validate(policy: str, bucket: str, role_of: RoleOf) -> None:
         raise _malformed(f"The policy is longer than {MOST_BYTES} bytes")
     document = _load(policy, None)
     statements = _statements(document)
+    if not statements:  # older versions stored such policies, which say nothing
+        raise _malformed("The policy has no Statement")
     if unknown := document.keys() - {"Version", "Id", "Statement"}:
         raise _malformed(f"Unknown element {min(unknown)}")
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
@@ -218,7 +220,7 @@ def _load(policy: str, choice: int | None) -> dict[str, Any]:
 
 
 def _statements(document: dict[str, Any]) -> tuple[Statement, ...]:
-    if not document.get("Statement"):
+    if "Statement" not in document:
         raise _malformed("The policy has no Statement")
     has_variables = document.get("Version", VERSIONS[0]) != VERSIONS[0]
     return tuple(_statement(_mapping(it, "A statement"), has_variables) for it in _listed(document["Statement"]))

@@ -140,7 +140,9 @@ class Check(NamedTuple):
         if name == "x-amz-storage-class" and name in headers:
             return headers[name].upper()
         if name == SOURCE and name in headers:
-            return unquote(headers[name].partition("?")[0]).removeprefix("/")
+            return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
+        if name == "x-amz-storage-class" and name in headers:
+            return headers[name].upper()
         return headers.get(name)
 
 

@@ -199,6 +199,12 @@ def test_what_is_no_policy(text: str) -> None:
     assert ask(text, "KEY") is False, "stored, it denies everything"
 
 
+def test_a_stored_policy_without_statements_says_nothing() -> None:
+    with pytest.raises(S3Error, match="MalformedPolicy"):
+        put('{"Statement": []}')
+    assert ask('{"Statement": []}', "KEY") is None
+
+
 def test_many_stars_take_no_time() -> None:
     begin = time.monotonic()
     assert ask(policy(Resource="arn:aws:s3:::b/" + "*a" * 30), resource="b/" + "a" * 1000 + "b") is None
