@@ -172,6 +172,12 @@ def test_a_write_that_lost_its_selector_is_not_taken_for_another(door: Door) -> 
     assert door("GET", "/photos/kept").body == b"content"
 
 
+def test_a_link_may_have_parameters_that_are_named_like_subresources(door: Door) -> None:
+    door("PUT", "/photos/linked", b"content")
+    assert door("GET", "/photos/linked", query={"session": "abc", "part": "1", "location": "de"}).body == b"content"
+    assert door("GET", "/photos/linked", query={"torrent": ""}).status == 501
+
+
 def test_any_file_name_can_be_offered(door: Door) -> None:
     door("PUT", "/photos/named", b"content")
     wanted = 'attachment; filename="d\u2019été.pdf"'

@@ -40,6 +40,7 @@ _GUARDED = ("x-amz-", "if-match", "if-none-match", "if-unmodified-since", "conte
 """Prefixes of the headers that change what a write means."""
 _READS = ("GET", "HEAD")
 _ROUTES = {(it.method, it.target, it.subresource, SOURCE in it.inputs): it for it in OPERATIONS}
+_OF_OBJECTS = frozenset(it.subresource for it in OPERATIONS if it.target == OBJECT)
 _TARGETS = {it.name: it.target for it in OPERATIONS}
 
 
@@ -48,6 +49,8 @@ def find(method: str, address: Address, query: Mapping[str, str], headers: Mappi
     target = OBJECT if address.key else BUCKET if address.bucket else SERVICE
     # A preflight has the query of the request that it asks about.
     selectors = sorted(SUBRESOURCES.intersection(query)) if query and method != "OPTIONS" else []
+    if selectors and target == OBJECT and method in _READS:  # `?session=abc` is a page's own parameter
+        selectors = [name for name in selectors if name in _OF_OBJECTS or not query[name]]
     if missing := NOT_IMPLEMENTED.intersection(selectors):
         raise S3Error("NotImplemented", f"?{min(missing)} is not implemented")
     if len(selectors) > 1:
