@@ -103,7 +103,8 @@ def test_a_real_checksum_in_a_url_is_verified(door: Door) -> None:
     ("PUT", {}, {"x-amz-next-year": "1"}, 501), ("PUT", {"X-Amz-Next-Year": "1"}, {}, 501),
     ("DELETE", {}, {"x-amz-copy-source": "photos/a"}, 501), ("DELETE", {"acl": ""}, {}, 501),
     ("PUT", {}, {"content-range": "bytes 0-4/7"}, 501), ("DELETE", {}, {"if-none-match": "*"}, 501),
-    ("PUT", {}, {"if-unmodified-since": "Mon, 01 Jan 2001 00:00:00 GMT"}, 412), ("PUT", {"versionId": "null"}, {}, 501),
+    ("PUT", {}, {"if-unmodified-since": "Mon, 01 Jan 2001 00:00:00 GMT"}, 501), ("PUT", {"versionId": "null"}, {}, 501),
+    ("DELETE", {}, {"if-match": ""}, 400), ("PUT", {}, {"x-amz-checksum-type": "junk"}, 400),
     ("PUT", {"tagging": "", "acl": ""}, {}, 400), ("DELETE", {"versionId": ""}, {}, 400),
     ("PUT", {}, {"x-amz-storage-class": "NONSENSE"}, 400), ("PUT", {}, {"x-amz-tagging": "a=1&a=2"}, 400),
     ("PUT", {"x-amz-meta-a": "1"}, {"x-amz-meta-a": "2"}, 400), ("PUT", {"x-amz-meta-a b": "1"}, {}, 400),
@@ -216,6 +217,15 @@ def test_creating_ones_own_bucket_again(s3: Any, door: Door) -> None:
     assert door("PUT", "/photos").outcome == (409, "BucketAlreadyOwnedByYou")
     with pytest.raises(ClientError, match="BucketAlreadyOwnedByYou"):
         s3.create_bucket(Bucket="photos", ACL="public-read")
+
+
+def test_boto3_deletes_all_versions_page_by_page(s3: Any) -> None:
+    for number in range(14):
+        s3.put_object(Bucket="photos", Key=f"paged/{number % 3}", Body=b"")
+    for page in s3.get_paginator("list_object_versions").paginate(Bucket="photos", Prefix="paged/", MaxKeys=3):
+        versions = [{"Key": it["Key"], "VersionId": it["VersionId"]} for it in page["Versions"]]
+        s3.delete_objects(Bucket="photos", Delete={"Objects": versions})
+    assert "Versions" not in s3.list_object_versions(Bucket="photos", Prefix="paged/")
 
 
 def test_a_bucket_takes_fifty_tags(s3: Any) -> None:

@@ -71,7 +71,7 @@ _SOURCE = (
           "copy-source-if-unmodified-since source-expected-bucket-owner"),
 )
 _DIRECTIVES = _amz("metadata-directive tagging-directive object-annotation-directive")
-_CONDITIONS = ("if-match", "if-none-match", "if-unmodified-since")
+_CONDITIONS = ("if-match", "if-none-match")
 _VERSION = _query("versionId")
 _BYPASS = _amz("bypass-governance-retention")
 _LISTING = _query("prefix delimiter encoding-type")

@@ -8,8 +8,9 @@ where it would answer another question: browsers and caches add parameters of th
 from __future__ import annotations
 
 import functools
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
+from p2pfs.doors.s3.checksums import COMPOSITE, FULL_OBJECT, TYPE
 from p2pfs.doors.s3.copying import SOURCE
 from p2pfs.doors.s3.naming import VIRTUAL_HOST_HINT, Address
 from p2pfs.doors.s3.operations import BUCKET, OBJECT, OPERATIONS, SERVICE, Operation
@@ -66,7 +67,7 @@ def find(method: str, address: Address, query: Mapping[str, str], headers: Mappi
     raise S3Error("MethodNotAllowed", Method=method, ResourceType=target.upper())
 
 
-def check_inputs(operation: Operation, query: Mapping[str, str], headers: Collection[str]) -> None:
+def check_inputs(operation: Operation, query: Mapping[str, str], headers: Mapping[str, str]) -> None:
     """Raises S3Error NotImplemented or InvalidArgument for an input that must not be ignored."""
     if operation.method == "OPTIONS":
         return
@@ -81,6 +82,10 @@ def check_inputs(operation: Operation, query: Mapping[str, str], headers: Collec
                                          f"{operation.name}; nothing was changed", ArgumentName="x-id")
     if query.get("versionId") == "":
         raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
+    if headers.get("if-match") == "":
+        raise S3Error("InvalidArgument", "If-Match cannot be empty", ArgumentName="If-Match")
+    if headers.get(TYPE, FULL_OBJECT).upper() not in (FULL_OBJECT, COMPOSITE):
+        raise S3Error("InvalidRequest", f"{TYPE} is {FULL_OBJECT} or {COMPOSITE}")
 
 
 @functools.lru_cache(256)  # a client sends the same names with each request
