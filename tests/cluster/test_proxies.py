@@ -148,6 +148,12 @@ def test_only_a_trusted_peer_is_believed(node: Node) -> None:
     assert status("lan", OUTSIDE, INSIDE) == status("blocklist", OUTSIDE, INSIDE) == 403, "forged"
 
 
+def test_a_proxy_that_is_not_listed_does_not_lend_its_address(node: Node) -> None:
+    for bucket in ("lan", "blocklist"):
+        url = f"http://{node.options['s3.listen']}/{bucket}/k"
+        assert [fetch(url, INSIDE, {"X-Forwarded-For": it}).status for it in ("127.0.0.3", OUTSIDE)] == [200, 403]
+
+
 def test_signed_requests(proxy: Proxy) -> None:
     metadata, packed = {"a_b.c": "d", "long": "x" * 2000}, gzip.compress(b"text")
     for url in (proxy.https, proxy.http):

@@ -1,0 +1,228 @@
+"""A real node serves what is at the limits of docs/LIMITS.md. test_limits_http.py has those of HTTP."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import os
+import select
+import socket
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+import pytest
+
+from kit.attacks import Target
+from kit.cluster import Cluster, Node, wait_until
+from p2pfs import Client
+from p2pfs.config.options import ROWS
+from p2pfs.core import batches, car, dag, dagpb, documents, hamt, ledger, member, pins, restore, unixfs, wire
+from p2pfs.core.cid import CID, DAG_CBOR
+from p2pfs.core.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
+from p2pfs.core.hlc import stamp_of
+from p2pfs.core.layout import Block
+from p2pfs.net import doorman, tls
+from p2pfs.net.connection import split_address
+from p2pfs.net.server import CONTROL_SLOTS
+from p2pfs.net.stream import Limits
+from p2pfs.node.members import invitations
+from p2pfs.node.verbs import incoming, storing
+from p2pfs.node.verbs.for_members import HAVE_MOST
+from p2pfs.tree import MAX_TREE_DEPTH
+from tests.cluster import buckets
+from tests.cluster.gateway import folder, pack
+from tests.cluster.test_limits import message
+from tests.unit.core import dags
+from tests.unit.core.test_documents import block
+
+pytestmark = pytest.mark.slow
+
+LEAF = dags.raw(b"x")
+SEATS = int(ROWS["node.max_connections"].default)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    """A new one for each test: limits count what came before."""
+    with Cluster(tmp_path / "cluster", 1) as cluster:
+        yield cluster[0]
+        assert "Traceback" not in cluster[0].log()
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    with Client(str(node.control)) as client:
+        yield client
+
+
+def identity(node: Node, path: Path) -> Target:
+    path.mkdir()
+    return Target(node.address, node.options["cluster.secret"], path)
+
+
+def plain(node: Node, host: int) -> socket.socket:
+    return socket.create_connection(split_address(node.address), 30, (f"127.0.0.{host}", 0))
+
+
+def hello(sock: socket.socket, target: Target) -> socket.socket:
+    secure = tls.connect(sock, target.context, target.address, 30.0)
+    secure.settimeout(30)
+    secure.sendall(f"HELLO {wire.VERSION} {target.id} {'0' * 16} 0\r\n".encode())
+    assert secure.recv(4096).startswith(b"OK")
+    return secure
+
+
+def are_open(socks: Sequence[socket.socket], seconds: float = 0.0) -> bool:
+    poll = select.poll()
+    for sock in socks:
+        poll.register(sock, select.POLLRDHUP)
+    return not poll.poll(1000 * seconds)
+
+
+# --- connections ---------------------------------------------------------------------------------------
+
+def test_strangers_and_a_late_handshake(node: Node, tmp_path: Path) -> None:
+    target = identity(node, tmp_path / "member")
+    with contextlib.ExitStack() as stack:
+        socks = [stack.enter_context(plain(node, 2 + number // doorman.STRANGERS_PER_HOST))
+                 for number in range(doorman.STRANGERS)]
+        assert are_open(socks, 0.7 * Limits().handshake_s)
+        hello(socks[0], target).close()
+
+
+def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) -> None:
+    """Each address begins as many connections as it may at once, and the rest as the rate allows."""
+    targets = [identity(node, tmp_path / str(number)) for number in range(SEATS // doorman.CONNECTIONS_PER_MEMBER + 1)]
+    share = SEATS // doorman.SHARE_OF_ADDRESS
+    with contextlib.ExitStack() as stack:
+        socks: list[socket.socket] = []
+        for number in range(SEATS - doorman.SEATS_A_MEMBER):  # less those kept for the one known member
+            if number % share >= doorman.HANDSHAKES_AT_ONCE:
+                assert are_open(socks, 1 / doorman.HANDSHAKES_PER_S)
+            target = targets[number // doorman.CONNECTIONS_PER_MEMBER]
+            socks.append(stack.enter_context(hello(plain(node, 2 + number // share), target)))
+        assert are_open(socks)
+
+
+def test_connections_to_the_control_socket(node: Node) -> None:
+    with Client(str(node.control)) as client:
+        assert client.store(io.BytesIO(LEAF.data)).cid == LEAF.cid
+    with contextlib.ExitStack() as stack:
+        socks = [stack.enter_context(socket.socket(socket.AF_UNIX)) for _ in range(CONTROL_SLOTS)]
+        for sock in socks:
+            sock.connect(str(node.control))
+            sock.settimeout(30)
+            sock.sendall(message("READS", batches.pack_cids([LEAF.cid])))
+            assert sock.recv(100).startswith(b"OK")
+        assert are_open(socks)
+
+
+# --- requests, members, catalog and ledger -------------------------------------------------------------
+
+def test_batches(node: Node, tmp_path: Path) -> None:
+    blocks = [dags.raw(b"%d" % number) for number in range(max(HAVE_MOST, batches.MOST_TOKENS))]
+    cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: batches.MOST]]
+    with contextlib.closing(identity(node, tmp_path / "member").connect()) as connection:
+        connection.request("PUTS", body=batches.pack(batch))
+        assert connection.request("GETS", body=batches.pack_cids(cids[: batches.MOST])) == batches.pack(batch)
+        assert connection.request("HAVE", "check", body=batches.pack_cids(cids[:HAVE_MOST]))
+        connection.request("DISCARD", body=batches.pack_tokens((cid, 1) for cid in cids[-batches.MOST_TOKENS :]))
+    with buckets.Gateway(str(node.control)) as gateway:
+        assert gateway.small(cids[: batches.MOST]) == dict(batch)
+
+
+def test_the_row_of_a_member_and_the_copies_of_its_pin(node: Node, client: Client, tmp_path: Path) -> None:
+    target, text = identity(node, tmp_path / "member"), "é" * member.MAX_TEXT
+    stored = client.store(io.BytesIO(b"x"), name="n" * pins.MAX_NAME_BYTES)
+    row = target.member._replace(
+        state="left", name=text, zone=text, version=text, capacity=member.MAX_CAPACITY,
+        addresses=tuple(f"127.0.0.{2 + number}:9" for number in range(member.MAX_ADDRESSES)),
+    )
+    now_ms = target.member.incarnation
+    pin = pins.Pin(stored.cid, "many", 1, None, pins.MAX_REPLICAS, 1, now_ms // 1000, stamp_of(now_ms), target.id)
+    with contextlib.closing(target.connect()) as connection:
+        connection.request("MEMBERS", body=wire.dump_json(member.news_to_wire(row, [])))
+        connection.request("PIN", body=wire.dump_json([pin.to_wire()]))
+    assert {it["name"] for it in node.json("ls")} == {"many", "n" * pins.MAX_NAME_BYTES}
+
+
+def test_copies_that_a_user_asks_for(client: Client) -> None:
+    stored = client.store(io.BytesIO(b"x"), replicas=storing.MAX_REPLICAS)
+    assert b"".join(client.read(stored.cid)) == b"x"
+
+
+def test_invitations(client: Client) -> None:
+    tokens = {client.invite(lasts_s=invitations.MOST_S) for _ in range(invitations.MOST_OPEN)}
+    assert len(tokens) == invitations.MOST_OPEN
+
+
+def test_rows_of_a_change_and_of_a_load(node: Node) -> None:
+    places = [ledger.Place("test", "bucket", str(number)) for number in range(ledger.MAX_ROWS)]
+    buckets.change(node, *((place, "{}") for place in places))
+    value = buckets.rows(node, "test", "bucket")[0]
+    rows = [value._replace(place=ledger.Place("test", "other", str(number))).to_wire()
+            for number in range(restore.MAX_LOAD_ROWS)]
+    with buckets.Gateway(str(node.control)) as gateway:
+        body = json.dumps({"rows": rows, "displaced": f"{restore.DISPLACED}01234567"}).encode()
+        assert gateway._calls.stream(gateway._deadline(), "LOAD", body=body).end
+
+
+# --- content -------------------------------------------------------------------------------------------
+
+def imported(node: Node, path: Path, root: Block, *blocks: Block) -> CID:
+    path.write_bytes(pack(root.cid, (root, *blocks)))
+    node.cli("import", str(path))
+    return root.cid
+
+
+def test_files(node: Node, client: Client, tmp_path: Path) -> None:
+    large = dags.raw(bytes(dagpb.MAX_BLOCK_BYTES))
+    wide = dags.file_node([(CID.parse("bafkqaaly"), 1)] * dagpb.MAX_LINKS)  # "x" inline: longer CIDs would not fit
+    deep = [LEAF]
+    for _ in range(dag.MAX_FILE_DEPTH):
+        deep.insert(0, dags.file_node([(deep[0].cid, 1)]))
+    for blocks, offset, data in (([large], 0, large.data), ([wide], dagpb.MAX_LINKS - 2, b"xx"), (deep, 0, b"x")):
+        assert b"".join(client.read(imported(node, tmp_path / "in.car", *blocks), offset)) == data
+
+
+def test_the_header_of_a_car() -> None:
+    count = (car.MAX_HEADER_BYTES - 32) // (len(LEAF.cid.encode()) + 5)
+    header = car.header([LEAF.cid] * count)
+    assert len(header) > car.MAX_HEADER_BYTES - 64
+    assert len(car.CarReader(io.BytesIO(header).read).roots) == count
+
+
+def test_documents_and_shards(node: Node, client: Client, tmp_path: Path) -> None:
+    nested = block(DAG_CBOR, b"\x81" * documents.MAX_DEPTH + b"\x00")
+    assert b"".join(client.read(imported(node, tmp_path / "in.car", nested))) == nested.data
+    shape = hamt.Shape(10, 3, 6)
+    prefix = hamt.prefix_at(hamt.name_hash(b"name"), 0, shape)
+    bitfield = unixfs.encode_shard(1 << int(prefix, 16))
+    assert bitfield.endswith(b"\x80\x02") and 1 << shape.bits == hamt.MAX_FANOUT
+    shard = dags.node([(LEAF.cid, prefix + b"name", 1)], bitfield[:-2] + b"\x80\x08")  # 1,024 as a varint
+    assert b"".join(client.read(f"{imported(node, tmp_path / 'in.car', shard, LEAF)}/name")) == b"x"
+
+
+def test_nested_directories(node: Node, client: Client, tmp_path: Path) -> None:
+    nested = [LEAF]
+    for _ in range(dag.MAX_PATH_DEPTH):
+        nested.append(folder(d=nested[-1]))
+    root = imported(node, tmp_path / "in.car", *reversed(nested))
+    assert client.stat(root).blocks == dag.MAX_PATH_DEPTH + 1
+    client.get(nested[MAX_TREE_DEPTH].cid, tmp_path / "out")
+    assert tmp_path.joinpath("out", *"d" * MAX_TREE_DEPTH).read_bytes() == b"x"
+    with socket.socket(socket.AF_UNIX) as sock, sock.makefile("rb") as answer:
+        sock.connect(str(node.control))
+        sock.settimeout(60)
+        sock.sendall(message("STORE", b"{}") + b"DIR d\r\n" * incoming.MAX_DEPTH + b"END\r\n" * incoming.MAX_DEPTH)
+        assert b"OK " in next(line for line in answer if b"OK " in line or b"ERR " in line)
+    wait_until(lambda: node.cli("status", check=False).returncode == 0, 60, "all roots can be read")
+
+
+def test_names_and_targets(client: Client, tmp_path: Path) -> None:
+    name, target = "n" * MAX_NAME_BYTES, "t" * (MAX_TARGET_BYTES - 1)  # Linux counts the NUL at its end
+    (tmp_path / "in").mkdir()
+    (tmp_path / "in" / name).symlink_to(target)
+    client.get(client.store(tmp_path / "in").cid, tmp_path / "out")
+    assert os.readlink(tmp_path / "out" / name) == target
