@@ -22,6 +22,8 @@ def check_read(headers: Mapping[str, str], found: Object, prefix: str = "") -> N
     failed = failed_precondition(headers, _validators(found), is_read=True, prefix=prefix)
     if failed in NOT_MODIFIED and not prefix:
         kept = {name: found.headers[name] for name in _FOR_CACHES if name in found.headers}
+        if not found.is_null:
+            kept["x-amz-version-id"] = found.version_id
         raise S3Error("NotModified", headers=found.validators | kept)
     if failed is not None:
         raise S3Error("PreconditionFailed", Condition=failed)

@@ -164,7 +164,7 @@ def read_versioning(body: bytes) -> str:
         raise S3Error("NotImplemented", "MFA delete is not implemented; nothing was changed")
     status = value_at(root, "Status")
     if status not in ("Enabled", "Suspended"):
-        raise S3Error("MalformedXML", "Status is Enabled or Suspended")
+        raise S3Error("IllegalVersioningConfigurationException", "Status is Enabled or Suspended")
     return status
 
 

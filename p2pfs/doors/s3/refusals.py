@@ -74,6 +74,7 @@ REFUSALS: dict[str, Refusal] = {
     "QuotaExceeded": Refusal(403, "The bucket may not hold so much"),
     "EntityTooLarge": Refusal(400, "The object is larger than allowed"),
     "EntityTooSmall": Refusal(400, "All parts but the last have 5 MiB at least"),
+    "IllegalVersioningConfigurationException": Refusal(400, "The versioning configuration is invalid"),
     "IncompleteBody": Refusal(400, "Fewer or more bytes came than were announced"),
     "InvalidArgument": Refusal(400, "An argument cannot be read"),
     "InvalidDigest": Refusal(400, "Content-MD5 is no MD5 in base64"),
