@@ -9,7 +9,7 @@ BIN = .venv/bin
 READY = .venv/.ready
 SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli kit
 
-.PHONY: help venv demo test test-trouble test-damage test-slow properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual clean
+.PHONY: help venv demo test test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual clean
 
 help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' Makefile
@@ -48,6 +48,10 @@ test-slow: $(READY)  ## the slow tests
 	@$(BIN)/python -c 'import schemathesis' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check --editable '.[api]' \
 		|| echo 'schemathesis cannot be installed here: nothing tries the API against its OpenAPI document'
 	$(BIN)/pytest -q -m slow
+
+# ARGS: make test-minio ARGS='--first=1000 --seeds=50'
+test-minio: $(READY)  ## the same seeded S3 requests to p2pfs and to MinIO, which must be on PATH (docs/TESTING.md)
+	$(BIN)/python -m kit.differential $(ARGS)
 
 properties: $(READY)  ## the property tests with other examples than make test has, and more of them
 	$(BIN)/pytest -q -m 'hypothesis and not slow' --hypothesis-profile=seek --numprocesses=2

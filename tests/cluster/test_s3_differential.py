@@ -1,0 +1,56 @@
+"""A node against MinIO's recorded answers; `make test-minio` compares many more sequences with a real MinIO."""
+
+from __future__ import annotations
+
+import html
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from kit.differential.comparison import compare, recorded
+from kit.differential.known import AVOIDED, KNOWN
+from kit.differential.transcripts import Step
+from tests.cluster.buckets import serving
+
+RECORDED = recorded()
+
+
+@pytest.fixture(scope="module")
+def port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    with serving(tmp_path_factory.mktemp("differential")) as cluster:
+        yield int(cluster[0].options["s3.listen"].rpartition(":")[2])
+
+
+def test_every_difference_from_minio_is_listed(port: int) -> None:
+    results = {seed: compare(port, f"seed-{seed}", steps) for seed, steps in RECORDED.items()}
+    unknown = [f"seed {seed}, {difference}" for seed, result in results.items() for difference in result.unknown]
+    assert not unknown, "\n".join(unknown)
+    assert sum(result.is_complete for result in results.values()) > len(results) / 2
+
+
+def test_other_content_is_a_difference(port: int) -> None:
+    number, seed = min((number, seed) for seed, steps in RECORDED.items()
+                       for number, step in enumerate(steps) if "body" in step.fields)
+    steps = RECORDED[seed]
+    changed = Step(steps[number].request, steps[number].fields | {"body": "other"})
+    result = compare(port, "changed", [*steps[:number], changed])
+    assert [(difference.step, difference.field) for difference in result.unknown] == [(number, "body")]
+
+
+def texts(model: Any) -> Iterator[str]:
+    for name, value in model.items():
+        if isinstance(value, dict):
+            yield from texts(value)
+        elif name == "documentation":
+            yield " ".join(html.unescape(re.sub("<[^>]+>", "", value)).split())
+
+
+@pytest.mark.slow  # Amazon may reword a sentence any day, which should not fail `make test`
+def test_the_quotations_are_amazons() -> None:
+    loader = pytest.importorskip("botocore.loaders").Loader()
+    reference = "\n".join(texts(loader.load_service_model("s3", "service-2")))
+    quotations = [*(row.quotation for row in KNOWN), *AVOIDED.values()]
+    assert [quotation for quotation in quotations if quotation not in reference] == []
+    assert all(row.quotation or row.note for row in KNOWN)
