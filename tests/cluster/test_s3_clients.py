@@ -17,18 +17,17 @@ import sys
 import tarfile
 import urllib.request
 import venv
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kit import s3
-from kit.cluster import ROOT, Cluster, free_port, wait_until
-from kit.s3 import ACCESS, SECRET, Door
+from kit.cluster import free_port, wait_until
+from kit.s3 import ACCESS, SECRET
+from tests.cluster.s3_clients import HOME, MIB, SECONDS, Served, contents, write_tree
 
-SECONDS = 280.0
-HOME = ROOT / ".peers" / "s3"
 PYPI = {
     "aws": ("awscli", "boto3[crt]"),  # apart, for s3fs wants another version of botocore
     "all": (
@@ -38,7 +37,6 @@ PYPI = {
 }
 """Environments, and what is in each."""
 DEBIAN = ("docker-registry", "fuse3", "restic")
-MIB = 1024 * 1024
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -65,69 +63,6 @@ def install() -> None:
     (HOME / "ready").touch()
 
 
-class Served:
-    """Three nodes, and how clients are told of them."""
-
-    def __init__(self, cluster: Cluster, ports: list[int]) -> None:
-        self.cluster = cluster
-        self.ports = ports
-        self.urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self.door = Door(ports)
-
-    def environment(self, node: int = 0, **more: str) -> dict[str, str]:
-        """For a client of this node. No client may look for a region or a key at the address of a cloud."""
-        others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
-        return {
-            **others, "PATH": f"{HOME}/all/bin:{HOME}/aws/bin:{HOME}/usr/bin:{HOME}/bin:{os.environ['PATH']}",
-            "PYTHONUTF8": "1",
-            "AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_DEFAULT_REGION": "p2pfs",
-            "AWS_REGION": "p2pfs", "AWS_ENDPOINT_URL": self.urls[node], "AWS_EC2_METADATA_DISABLED": "true",
-            "AWS_CONFIG_FILE": "/dev/null", "AWS_SHARED_CREDENTIALS_FILE": "/dev/null", **more,
-        }
-
-    def run(self, *command: str | Path, node: int = 0, env: dict[str, str] | None = None, **options: Any) -> str:
-        """What a client prints; what it says when it fails fails the test."""
-        environment = self.environment(node, **env or {})
-        done = subprocess.run(
-            list(map(str, command)), env=environment, capture_output=True, check=False, timeout=SECONDS, **options)
-        assert done.returncode == 0, (done.stdout + done.stderr).decode(errors="replace")[-4000:]
-        return done.stdout.decode()
-
-    def run_while_one_dies(
-        self, bucket: str, *command: str | Path, dies: int = 2, then: Callable[[], None] = lambda: None, **options: Any
-    ) -> None:
-        """The same, of a client of the first node that fills a bucket: a node dies when something is in it.
-
-        `then` is called when it is dead. The client's own node is started again at once, another when he is done.
-        """
-        environment = self.environment(0, **options.pop("env", {}))
-        with subprocess.Popen(
-            list(map(str, command)), env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **options
-        ) as client:
-            wait_until(lambda: client.poll() is not None or self.has_something(bucket), SECONDS, "an object is there")
-            is_early = client.poll() is None
-            self.cluster[dies].kill()
-            then()
-            try:
-                if dies == 0:
-                    self.cluster[0].start()
-                said = client.communicate(timeout=SECONDS)[0].decode(errors="replace")
-            finally:
-                client.kill()
-                if dies != 0:
-                    self.cluster[dies].start()
-                self.cluster.wait_alive()
-        assert client.returncode == 0, said[-4000:]
-        assert is_early, "the client was quicker than the death: give it more to do"
-
-    def has_something(self, bucket: str) -> bool:
-        """Is there an object, or a part of one?"""
-        return any(
-            self.door("GET", f"/{bucket}", query=query).texts("Key")
-            for query in ({"max-keys": "1"}, {"uploads": "", "max-uploads": "1"})
-        )
-
-
 @pytest.fixture(scope="module")
 def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
     install()
@@ -137,23 +72,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
-    """Small files, odd names, and one that is uploaded in parts."""
-    chance, root = random.Random(0), tmp_path / "tree"
-    for number in range(60):
-        path = root / f"d{number % 5}" / f"{number} +ü%&.txt"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(chance.randbytes(chance.randrange(100_000)))
-    (root / "empty").touch()
-    (root / "big").write_bytes(chance.randbytes(40 * MIB))
-    return root
-
-
-def contents(root: Path) -> dict[str, str]:
-    """Relative path and SHA-256 of each file."""
-    return {
-        str(path.relative_to(root)): hashlib.sha256(path.read_bytes()).hexdigest()
-        for path in root.rglob("*") if path.is_file()
-    }
+    return write_tree(tmp_path / "tree")
 
 
 def test_aws(served: Served, tree: Path, tmp_path: Path) -> None:

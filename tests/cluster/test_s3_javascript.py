@@ -1,0 +1,38 @@
+"""Amazon's JavaScript SDK at real nodes; the cases are in s3_sdk.mjs. npm installs it, and all else is on loopback."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kit import s3
+from tests.cluster.s3_clients import Served
+from tests.cluster.test_gateway_clients import install
+
+PROGRAM = Path(__file__).with_name("s3_sdk.mjs")
+PACKAGES = ("client-s3", "lib-storage", "s3-presigned-post", "s3-request-presigner")
+CASES = re.findall(r"^  async (\w+)\(\)", PROGRAM.read_text(), re.MULTILINE)
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def program(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("sdk")
+    install(folder, *(f"@aws-sdk/{name}@3" for name in PACKAGES))
+    return Path(shutil.copy(PROGRAM, folder))
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Served]:
+    with s3.serving(tmp_path_factory.mktemp("s3")) as (cluster, ports):
+        yield Served(cluster, ports)
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_the_javascript_sdk(program: Path, served: Served, case: str) -> None:
+    served.run("node", program, case, served.urls[CASES.index(case) % 3])
