@@ -17,7 +17,7 @@ from kit.started import Started
 IMAGE = ROOT / ".debian-manual"
 DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
           "b3sum,openssl,openssh-server,rclone,fuse3,prometheus")
-TOOLS = ("awscli", "ipfsspec")
+TOOLS = ("awscli", "botocore", "ipfsspec")
 """From pip, in an environment of their own: Debian's aws is too old to read its endpoint from the environment."""
 PROFILE = """
 export PATH=/usr/local/bin:/opt/tools/bin:/usr/bin:/usr/sbin LANG=C.UTF-8 XDG_RUNTIME_DIR=/run/user/$UID

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from kit.cluster import ROOT
 from kit.walk.machines import Machine
 from kit.walk.pages import Pages
 
@@ -88,7 +89,9 @@ def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> No
     said = a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
     spare = said.partition("KEY_ID=")[2].split()[0]
     a.root(f"echo {d.ip} old >> /etc/hosts")
-    a.alice(page("rclone config", KEY=key, SECRET=secret, **{"9000": "4881"}))
+    script = written("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
+    migration = page("export SOURCE_", KEY=key, SECRET=secret) + page("python3 docs/migrate.py copy --delete")
+    a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
     d.alice(f"kill {alone}")
     a.alice("aws s3 cp a.jpg s3://photos/public/")
     for begin in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
