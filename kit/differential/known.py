@@ -64,6 +64,9 @@ KNOWN = (
     Known("List", "IsTruncated|KeyCount", r".*false|[\d |]+", r".*true \| false|.* \| 0",
           "A flag that indicates whether Amazon S3 returned all of the results that satisfied the search criteria.",
           "MinIO may end with an empty page."),
+    Known("AbortMultipartUpload", "status", "404 NoSuchUpload", "204",
+          "The specified multipart upload does not exist. The upload ID might be invalid, or the multipart upload "
+          "might have been aborted or completed. HTTP Status Code: 404 Not Found"),
     Known("PutBucketVersioning", "status", "409 InvalidBucketState", "400 InvalidBucketState",
           "The request is not valid with the current state of the bucket. HTTP Status Code: 409 Conflict"),
     Known("DeleteObject |PutObjectRetention", "status", "403 AccessDenied", "400 InvalidRequest",
@@ -72,7 +75,7 @@ KNOWN = (
           "Access Denied HTTP Status Code: 403 Forbidden", "The same in a batch."),
     Known("PutObject |UploadPart |Complete", "status", "400 BadDigest", "400 XAmzContentChecksumMismatch",
           "The Content-MD5 you specified did not match what we received.", "MinIO's code is not in the reference."),
-    Known(r".*partNumber=(0|x|10001)\b", "status", "400.*", "400 (InvalidPart|XMinio.*|InvalidArgument)|500.*",
+    Known(r".*partNumber=(0|x|10001)\b", "status", "4.*", "400 (InvalidPart|XMinio.*|InvalidArgument)|500.*",
           "This is a positive integer between 1 and 10,000."),
     Known("UploadPartCopy .*/empty/", "status", "200|4.*", "400 XMinioInvalidObjectName",
           "Specifies the source object for the copy operation.", "MinIO copies no part from a key like this."),
