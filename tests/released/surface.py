@@ -58,7 +58,8 @@ def routes() -> Iterator[str]:
             yield f"{name} : {' '.join(parameter.name for parameter in route.parameters)}"
     subresources: dict[str, dict[str, None]] = {}
     for operation in OPERATIONS:
-        name = f"s3 {operation.method} {operation.target} for {operation.needs.name or 'anybody'}"
+        needs = None if operation.name == "PostObject" else operation.needs.name  # a form carries its own signature
+        name = f"s3 {operation.method} {operation.target} for {needs or 'anybody'}"
         subresources.setdefault(name, {})[operation.subresource or "-"] = None
     yield from (f"{name} : {' '.join(found)}" for name, found in subresources.items())
 
