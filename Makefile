@@ -7,7 +7,7 @@ PYTHON = $(shell for python in python3 python3.14 python3.13 python3.12 python3.
 	$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
 BIN = .venv/bin
 READY = .venv/.ready
-SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli kit
+SOURCES = p2pfs tests setup.py bin/p2pfs-node bin/p2pfs-cli devtools
 
 .PHONY: help venv demo test test-trouble test-damage test-slow test-minio properties bench bench-peers bench-dedup bench-scale soak fuzz chaos kills lowest audit-deps lint format reference deb test-deb test-manual clean
 
@@ -23,7 +23,7 @@ $(READY): setup.cfg
 venv: $(READY)  ## the environment in .venv, with all that the other targets need
 
 demo: $(READY)  ## three nodes on this machine: store, kill one, get everything back
-	$(BIN)/python -m kit.demo
+	$(BIN)/python -m devtools.demo
 
 # Two for each of two cores: half of the tests wait for disks and timers.
 WORKERS = 4
@@ -51,7 +51,7 @@ test-slow: $(READY)  ## the slow tests
 
 # ARGS: make test-minio ARGS='--first=1000 --seeds=50'
 test-minio: $(READY)  ## the same seeded S3 requests to p2pfs and to MinIO, which must be on PATH (docs/TESTING.md)
-	$(BIN)/python -m kit.differential $(ARGS)
+	$(BIN)/python -m devtools.differential $(ARGS)
 
 properties: $(READY)  ## the property tests with other examples than make test has, and more of them
 	$(BIN)/pytest -q -m 'hypothesis and not slow' --hypothesis-profile=seek --numprocesses=2
@@ -59,50 +59,50 @@ properties: $(READY)  ## the property tests with other examples than make test h
 
 # ARGS: make bench ARGS='--runs=3 one three'; --help lists the rows, some of which are slow and only run when named
 bench: $(READY)  ## one table of figures, each beside the wanted one and a reference of this machine
-	$(BIN)/python -m kit.bench $(ARGS)
+	$(BIN)/python -m devtools.bench $(ARGS)
 
 bench-dedup: $(READY)  ## stored bytes and time of version series, by chunker and beside restic and borg (docs/DEDUPLICATION.md)
-	$(BIN)/python -m kit.dedup $(ARGS)
+	$(BIN)/python -m devtools.dedup $(ARGS)
 
 # ARGS: make bench-peers ARGS=--install installs them first: into .peers, and as root by apt-get
 bench-peers: $(READY)  ## p2pfs and what people would use instead, the same jobs in one run (docs/FIGURES.md)
-	$(BIN)/python -m kit.peers $(ARGS)
+	$(BIN)/python -m devtools.competitors $(ARGS)
 
 # ARGS: make chaos ARGS='--minutes=30 --seed=7'
 chaos: $(READY)  ## seven nodes, users, S3 clients and seeded faults; every promise checked (docs/TESTING.md)
-	$(BIN)/python -m kit.chaos $(ARGS)
+	$(BIN)/python -m devtools.chaos $(ARGS)
 
 kills: $(READY)  ## 1000 rounds of kill -9 at random moments of stores (docs/TESTING.md)
-	$(BIN)/python -m kit.kills $(ARGS)
+	$(BIN)/python -m devtools.kills $(ARGS)
 
 # ARGS: make bench-scale ARGS='--most=100000 catalog node'
 bench-scale: $(READY)  ## what it costs as blocks, pins and members grow (docs/FIGURES.md)
-	$(BIN)/python -m kit.scale $(ARGS)
+	$(BIN)/python -m devtools.scale $(ARGS)
 
 # ARGS: make fuzz ARGS='--minutes=5 cid car'; atheris, which guides it, has no wheel for some Pythons: then it is blind
 fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of foreign bytes (docs/TESTING.md)
 	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check --editable '.[fuzz]' \
 		|| echo 'atheris cannot be installed here'
-	$(BIN)/python -m kit.fuzz $(ARGS)
+	$(BIN)/python -m devtools.fuzz $(ARGS)
 
 # It needs debhelper, and Debian's own python3.
 deb: $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own packages inside
 	conf/debian/build $(BIN)/pip dist
 
 test-deb: deb  ## the package and its service in a Debian that systemd boots; root, debootstrap and systemd-container
-	kit/systemd.sh "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
+	devtools/systemd.sh "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
 
 test-manual: deb  ## every command of the pages for users, on four such machines; the same needs, and npm
-	$(BIN)/python -m kit.walk "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
+	$(BIN)/python -m devtools.manual_test "$$(ls -t dist/p2pfs_*.deb | head -n 1)"
 
 soak: $(READY)  ## an hour of full load on three nodes: nobody is taken for dead, nothing grows
-	$(BIN)/python -m kit.soak $(ARGS)
+	$(BIN)/python -m devtools.soak $(ARGS)
 
 lowest: $(READY)  ## the tests with the oldest dependencies that setup.cfg allows, in an environment of their own
-	$(BIN)/python -m kit.dependencies lowest
+	$(BIN)/python -m devtools.dependencies lowest
 
 audit-deps: $(READY)  ## known vulnerabilities of the dependencies (pip-audit: needs PyPI itself, a mirror knows none)
-	$(BIN)/python -m kit.dependencies audit
+	$(BIN)/python -m devtools.dependencies audit
 
 lint: $(READY)  ## ruff and mypy --strict
 	$(BIN)/ruff check $(SOURCES)
@@ -114,7 +114,7 @@ format: $(READY)  ## mend what ruff can mend by itself
 reference: $(READY)  ## write conf/node.ini, docs/CONFIGURATION.md, man pages and completion, and what others rely on
 	$(BIN)/p2pfs-node --print-config > conf/node.ini
 	$(BIN)/python -m p2pfs.config > docs/CONFIGURATION.md
-	$(BIN)/python -m kit.share
+	$(BIN)/python -m devtools.write_share
 	$(BIN)/python -m tests.released.surface
 
 clean:  ## remove everything that can be made again

@@ -6,7 +6,7 @@ from setuptools import Extension, setup
 
 # Optional: without a C compiler, or on another processor, hashlib does its work.
 FASTER = [
-    Extension("p2pfs.core._sha256", ["p2pfs/core/_sha256.c"], optional=True, py_limited_api=True)
+    Extension("p2pfs.core.ipld._sha256", ["p2pfs/core/ipld/_sha256.c"], optional=True, py_limited_api=True)
 ] if platform.machine() == "x86_64" else []
 
 setup(ext_modules=FASTER)

@@ -23,7 +23,7 @@ import docopt
 
 from p2pfs import errors, green, logs, terminal
 from p2pfs.config import Config, load, new_secret, overruled, reloaded, to_ini
-from p2pfs.core.invitation import MAX_TEXT
+from p2pfs.core.auth.invitation import MAX_TEXT
 from p2pfs.systemd import Notifier
 from p2pfs.version import VERSION
 

@@ -17,14 +17,14 @@ from types import TracebackType
 from typing import NamedTuple, Protocol, Self
 
 from p2pfs import errors
-from p2pfs.core.choice import Choice
-from p2pfs.core.chunker import Cutter, fixed_cuts
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.directory import Entry, build_directory, build_symlink, show
-from p2pfs.core.layout import BalancedLayout, Link
-from p2pfs.core.multihash import Multihash, multihash, of_zeros
-from p2pfs.core.profile import Profile
-from p2pfs.holes import is_hole
+from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.ipld.balanced import BalancedLayout, Link
+from p2pfs.core.ipld.chunker import Cutter, fixed_cuts
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink, show
+from p2pfs.core.ipld.multihash import Multihash, multihash, of_zeros
+from p2pfs.core.ipld.profile import Profile
+from p2pfs.sparse import is_hole
 from p2pfs.tree import Unread, is_same, open_file, reading, scan
 
 THREADS = min(4, max(2, os.cpu_count() or 2))
@@ -53,7 +53,7 @@ class Identified(NamedTuple):
 
 def identify(
     source: str | bytes | os.PathLike[str] | Stream, profile: Profile, progress: Progress | None = None,
-    choice: Choice | None = None,
+    choice: FileSelection | None = None,
 ) -> Identified:
     """The CID of what a path names (a symbolic link named by the user is followed), or of a stream up to its end.
 
@@ -86,9 +86,9 @@ class _Identifier:
         if self._pool:
             self._pool.shutdown()
 
-    def path(self, path: str | bytes | os.PathLike[str], choice: Choice | None) -> Link:
+    def path(self, path: str | bytes | os.PathLike[str], choice: FileSelection | None) -> Link:
         """A file or a whole tree."""
-        choice = choice or Choice()
+        choice = choice or FileSelection()
         # Entries of the directories that are open; the outermost list gets the root.
         folders: list[list[Entry]] = [[]]
         for event in scan(path, choice):
@@ -111,14 +111,14 @@ class _Identifier:
         (root,) = folders[0]
         return Link(root.cid, self.size, root.tsize)
 
-    def _file(self, path: bytes, choice: Choice) -> Link:
+    def _file(self, path: bytes, choice: FileSelection) -> Link:
         fd = open_file(path)
         try:
             return self._open_file(fd, path, choice)
         finally:
             os.close(fd)
 
-    def _open_file(self, fd: int, path: bytes, choice: Choice) -> Link:
+    def _open_file(self, fd: int, path: bytes, choice: FileSelection) -> Link:
         before = os.fstat(fd)
         size = before.st_size
 

@@ -116,7 +116,7 @@ _traffic: dict[tuple[str, str], Traffic] = {}
 
 
 def traffic(door: str, verb: str) -> Traffic:
-    """That of one door, which is a kind of `tls.Party`, and one verb of `core/wire.py`."""
+    """That of one door, which is a kind of `tls.Party`, and one verb of `core/protocol/wire.py`."""
     found = _traffic.get((door, verb))
     if found is None:
         found = _traffic[door, verb] = Traffic()

@@ -1,7 +1,7 @@
-"""Walking trees on the local disk without being led elsewhere. Making them is the client's (`client/tree_writer.py`).
+"""Walking trees on the local disk without being led elsewhere. Making them is the client's (`client/download/tree_writer.py`).
 
 Reading never follows a symbolic link (but the one that the user named), never opens anything that is no regular file,
-and never waits for a FIFO. What is wanted of a tree, and what was missed of it, is in a `Choice`.
+and never waits for a FIFO. What is wanted of a tree, and what was missed of it, is in a `FileSelection`.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from collections.abc import Callable, Iterator
 from typing import Literal, NamedTuple, NoReturn, TypeVar
 
 from p2pfs import errors, ini
-from p2pfs.core.choice import Choice
-from p2pfs.core.directory import check_name, show
-from p2pfs.core.ignoring import Patterns, Rules
+from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.gitignore import Patterns, Rules
+from p2pfs.core.ipld.directory import check_name, show
 
 T = TypeVar("T")
 
@@ -74,14 +74,14 @@ class _Level(NamedTuple):
     rules: Rules
 
 
-def scan(path: str | bytes | os.PathLike[str], choice: Choice | None = None) -> Iterator[Event]:
+def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = None) -> Iterator[Event]:
     """A file, symbolic link or directory and all that is in it, names sorted as bytes, one directory in memory a level.
 
     Raises NotFound when the path is not there, Refused for what cannot be read or is neither file, directory nor
     symbolic link, UsageError for a name that no directory may hold. All of them name the path. What is wrong below a
     directory goes to `choice`, which raises it unless told otherwise.
     """
-    choice = choice or Choice()
+    choice = choice or FileSelection()
     given = os.fsencode(path)
     if not given or b"\0" in given:
         raise errors.UsageError(f"{show(given)} is no path")
@@ -184,7 +184,7 @@ def reading(path: bytes | str) -> Iterator[None]:
         cannot("read", path, error)
 
 
-def _look(name: bytes, folder: _Level, choice: Choice, device: int) -> Event | None:
+def _look(name: bytes, folder: _Level, choice: FileSelection, device: int) -> Event | None:
     """An entry of a directory; None when it is not wanted, or missed."""
     path, kind = os.path.join(folder.path, name), "unread"
     try:
@@ -231,7 +231,7 @@ def _event(name: bytes, path: bytes, found: os.stat_result) -> Event:
     raise errors.Refused(f"{show(path)} is {what}; only files, directories and symbolic links can be stored{hint}")
 
 
-def _enter(event: Event, rules: Rules, choice: Choice, device: int) -> _Level:
+def _enter(event: Event, rules: Rules, choice: FileSelection, device: int) -> _Level:
     """A directory with its names: one that does not tell them is not there for a scan, rather than empty."""
     if choice.one_file_system and event.found is not None and event.found.st_dev != device:
         return _Level(iter(()), event.name, event.path, rules)  # where something can be mounted again

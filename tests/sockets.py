@@ -19,7 +19,7 @@ import gevent.lock
 import gevent.monkey
 from cryptography.hazmat.primitives import serialization
 
-from p2pfs.core.wire import Line
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Server, Session

@@ -13,16 +13,16 @@ import pytest
 
 from p2pfs import daemon, errors, metrics
 from p2pfs.cli import usage
-from p2pfs.cli.storing import LEFT_OUT_EXIT
-from p2pfs.cli.verbs import VERBS
+from p2pfs.cli.commands import VERBS
+from p2pfs.cli.store_commands import LEFT_OUT_EXIT
 from p2pfs.config.options import ROWS
-from p2pfs.core import wire
-from p2pfs.core.rights import Right
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol import wire
 from p2pfs.crypt import index, keys, links, segments
-from p2pfs.doors import tallies
+from p2pfs.gateway.http import metrics as http_metrics
 from p2pfs.net.stream import Limits
-from p2pfs.store.catalog import Catalog
-from p2pfs.store.ledger_writer import Ledger
+from p2pfs.store.meta.catalog import Catalog
+from p2pfs.store.meta.ledger_writer import Ledger
 from p2pfs.version import VERSION
 
 ROOT = Path(__file__).parents[1]
@@ -208,7 +208,7 @@ def test_the_operator_finds_every_metric() -> None:
         return metric.name + ("_total" if metric.type == "counter" else "") + labels
 
     of_doors = [metrics.Row(it._name, it._type, it._labelnames, it._documentation) for it in (
-        tallies.REQUESTS, tallies.SECONDS, tallies.SENT
+        http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT
     )]
     known = {name(metric): metric.help for metric in (*metrics.table(), *of_doors)}
     text = section("MONITORING.md", "Metrics")

@@ -10,12 +10,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run one command; its exit code, as `p2pfs-cli --help` lists them."""
     words = list(sys.argv[1:] if argv is None else argv)
     if words[:1] == ["__complete"]:  # at each Tab of a shell: without all that a command needs
-        from p2pfs.cli import completing
+        from p2pfs.cli.completion import complete
 
-        return completing.main(*words[1:])
-    from p2pfs.cli import command
+        return complete.main(*words[1:])
+    from p2pfs.cli import runner
 
-    return command.main(words)
+    return runner.main(words)
 
 
 __all__ = ["main"]

@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.call import Call, plain
+from p2pfs.cli.context import Call, plain
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AccessToken

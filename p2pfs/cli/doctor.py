@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.call import Call, counted, plain
+from p2pfs.cli.context import Call, counted, plain
 from p2pfs.cli.output import one_line
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ def doctor(call: Call) -> int:
         if nodes[0].is_older:
             found.append(Finding(nodes[0].name, "it cannot ask the others how they are", "ask a newer node", False))
     except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused) as error:
-        from p2pfs.cli.absent import why_no_node
+        from p2pfs.cli.no_node import why_no_node
 
         nodes, found = [], why_no_node(call.client.address, error)
     wrong = [one for one in found if one.is_wrong]

@@ -6,14 +6,14 @@ import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from p2pfs.cli.call import Call, amount, lasted, plain, size
+from p2pfs.cli.context import Call, amount, lasted, plain, size
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AuditState, ScrubState, Status
     from p2pfs.core.health import Figures
-    from p2pfs.core.voters import LedgerView
+    from p2pfs.core.raft.group_view import LedgerView
 
-MOST_LOST = 20
+MAX_LOST = 20
 """Lost pins that are shown to people; --json has all."""
 
 
@@ -55,10 +55,10 @@ def _matters(found: Status, now: float) -> Iterator[tuple[str, str]]:
         until = "nobody can know how long" if found.time_to_go_s is None else f"{lasted(found.time_to_go_s)} to go"
         yield "left", f"{size(found.left_bytes)} to copy or move, {until}"
     lost = found.lost_pins or []
-    for pin in lost[:MOST_LOST]:
+    for pin in lost[:MAX_LOST]:
         yield "lost", f"{pin.cid}  {pin.name or '(no name)'}: {amount(pin.blocks, pin.bytes)}"
-    if len(lost) > MOST_LOST:
-        yield "lost", f"and {len(lost) - MOST_LOST} more pins; --json names them"
+    if len(lost) > MAX_LOST:
+        yield "lost", f"and {len(lost) - MAX_LOST} more pins; --json names them"
     yield "copies", (
         f"{found.replicas} wanted, {found.replicas_possible} possible, {found.write_quorum} before a store is done"
     )
@@ -73,7 +73,7 @@ def _matters(found: Status, now: float) -> Iterator[tuple[str, str]]:
         yield "audit", _audit(found.audit, now)
         if found.audit.held_up:
             yield "gc", f"held up: {found.audit.held_up}"
-        for cid in found.audit.unreadable[:MOST_LOST]:
+        for cid in found.audit.unreadable[:MAX_LOST]:
             yield "unreadable", f"{cid}: below it a branch cannot be read; p2pfs-cli explain {cid}"
     if found.scrub is not None:
         yield "scrub", _scrub(found.scrub)

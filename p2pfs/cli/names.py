@@ -7,9 +7,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.call import Call, counted, number, plain, size, sized
-from p2pfs.cli.listing import date
-from p2pfs.cli.listing import ls as ls
+from p2pfs.cli.context import Call, counted, number, plain, size, sized
+from p2pfs.cli.ls_command import date
+from p2pfs.cli.ls_command import ls as ls
 from p2pfs.cli.output import one_line
 from p2pfs.crypt import without_key
 
@@ -80,7 +80,7 @@ def explain(call: Call) -> int:
 
 def remove(call: Call) -> int:
     """Which pins are gone, and until when they can come back."""
-    from p2pfs.client.naming import is_pattern
+    from p2pfs.client.api.names import is_pattern
 
     is_dry, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
     older_than_s = call.duration("--older-than") or 0.0

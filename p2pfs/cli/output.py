@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.cli.bar import Bar
+from p2pfs.cli.progress_bar import Bar
 from p2pfs.terminal import message, printable
 
 if TYPE_CHECKING:

@@ -6,10 +6,10 @@ import functools
 import time
 from typing import TYPE_CHECKING
 
-from p2pfs.cli.call import Call, counted, plain, size
+from p2pfs.cli.context import Call, counted, plain, size
 
 if TYPE_CHECKING:
-    from p2pfs.client.backup_reports import Merged, RowResult
+    from p2pfs.client.backup.results import Merged, RowResult
 
 
 def export_buckets(call: Call) -> int:
@@ -98,7 +98,7 @@ def _show(call: Call, row: RowResult) -> None:
 
 
 def _summarize(call: Call, done: Merged) -> None:
-    from p2pfs.core.restore import OUTCOMES
+    from p2pfs.core.meta.restore import OUTCOMES
 
     counts = [f"{getattr(done, outcome)} {outcome}" for outcome in OUTCOMES if getattr(done, outcome)]
     call.output.result(plain(done), ", ".join(counts) or "nothing to do")

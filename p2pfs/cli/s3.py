@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 
 from p2pfs import units
-from p2pfs.cli.call import Call, counted, number, plain, sized
+from p2pfs.cli.context import Call, counted, number, plain, sized
 from p2pfs.cli.recovery import export_buckets, import_buckets
 
 

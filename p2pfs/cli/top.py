@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.cli.call import Call, plain
-from p2pfs.cli.watched import Look, Watched, counts_of
+from p2pfs.cli.context import Call, plain
+from p2pfs.cli.top_state import Look, NodeHistory, counts_of
 
 if TYPE_CHECKING:
     from p2pfs.cli.top_view import View
@@ -33,7 +33,7 @@ def look(client: Client) -> Look:
 
 def top(call: Call) -> int:
     """Until q or Ctrl-C; one picture where nobody can press them, and with --json."""
-    client, watched = call.client, Watched()
+    client, watched = call.client, NodeHistory()
     is_live = not call.output.is_json and sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     if call.timeout_s is None:
         client.timeout_s = ANSWER_S
@@ -65,7 +65,7 @@ def _view() -> type[View]:
     return View
 
 
-def _show_once(call: Call, watched: Watched) -> int:
+def _show_once(call: Call, watched: NodeHistory) -> int:
     assert watched.last is not None
     if call.output.is_json:
         status, peers, rates = watched.last.status, watched.last.peers, watched.rates[-1]
@@ -77,7 +77,7 @@ def _show_once(call: Call, watched: Watched) -> int:
     return 0
 
 
-def _watch(client: Client, watched: Watched) -> None:
+def _watch(client: Client, watched: NodeHistory) -> None:
     while True:
         try:
             watched.take(look(client))
@@ -86,7 +86,7 @@ def _watch(client: Client, watched: Watched) -> None:
         time.sleep(EVERY_S)
 
 
-def _is_over(keys: int | None, watched: Watched) -> bool:
+def _is_over(keys: int | None, watched: NodeHistory) -> bool:
     """Wait for a key, or for something new to show; true after q."""
     end = time.monotonic() + EVERY_S
     while time.monotonic() < end and not watched.is_new.is_set():

@@ -11,13 +11,13 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from p2pfs.cli.call import counted, lasted, size
+from p2pfs.cli.context import counted, lasted, size
 from p2pfs.cli.health import ledger_lines
 from p2pfs.cli.output import one_line
 from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
-    from p2pfs.cli.watched import Rates, Watched
+    from p2pfs.cli.top_state import NodeHistory, Rates
     from p2pfs.client.answers import Peer
     from p2pfs.client.reports import Status
 
@@ -25,7 +25,7 @@ STYLES = {"healthy": "bold green", "degraded": "bold yellow", "at-risk": "bold r
           "alive": "green", "draining": "cyan", "suspect": "yellow", "dead": "red", "no-disk": "red"}
 BARS = " ▁▂▃▄▅▆▇█"
 ROOM_BAR = 10
-MOST_REASONS = 4
+MAX_REASONS = 4
 OTHER_LINES = 13
 """Of the screen, beside nodes and reasons."""
 
@@ -39,20 +39,20 @@ class View:
         return Live(console=Console(), screen=True, auto_refresh=False)
 
     @staticmethod
-    def print(watched: Watched, address: str) -> None:
+    def print(watched: NodeHistory, address: str) -> None:
         """One picture on standard output."""
         console = Console(height=10_000)
         console.print(View.picture(watched, address, console))
 
     @staticmethod
-    def picture(watched: Watched, address: str, console: Console | None = None) -> RenderableType:
+    def picture(watched: NodeHistory, address: str, console: Console | None = None) -> RenderableType:
         """All there is to see now, for this width and height."""
         console = console or Console()
         if watched.last is None:
             return _line(watched.error or f"asking {address} ...", "red" if watched.error else "")
         status, peers = watched.last.status, watched.last.peers
         lines: list[RenderableType] = [*_verdict(watched, status, peers)]
-        most = max(1, console.height - OTHER_LINES - min(MOST_REASONS, len(status.reasons)))
+        most = max(1, console.height - OTHER_LINES - min(MAX_REASONS, len(status.reasons)))
         most = max(1, most - 2 * (status.ledger is not None))
         lines += [Text(), _nodes(peers, most, console.width), Text(), *_work(watched, status), Text()]
         lines += _traffic(watched.rates, console.width)
@@ -65,7 +65,7 @@ def _line(text: str, style: str = "") -> Text:
     return Text(one_line(printable(text)), style=style, no_wrap=True, overflow="ellipsis")
 
 
-def _verdict(watched: Watched, status: Status, peers: Sequence[Peer]) -> Iterator[Text]:
+def _verdict(watched: NodeHistory, status: Status, peers: Sequence[Peer]) -> Iterator[Text]:
     assert watched.last is not None
     ago_s = time.monotonic() - watched.last.at
     if watched.error:
@@ -76,7 +76,7 @@ def _verdict(watched: Watched, status: Status, peers: Sequence[Peer]) -> Iterato
     seen = time.strftime("%H:%M:%S", time.localtime(time.time() - ago_s))
     first.append(f"; as {printable(status.node)} sees it, {seen}", "dim")
     yield first
-    for reason in status.reasons[:MOST_REASONS]:
+    for reason in status.reasons[:MAX_REASONS]:
         yield _line(f"  {reason}")
 
 
@@ -113,7 +113,7 @@ def _room(peer: Peer) -> Text:
     return bar.append(f" {size(peer.free)} free", "default")
 
 
-def _work(watched: Watched, status: Status) -> Iterator[Text]:
+def _work(watched: NodeHistory, status: Status) -> Iterator[Text]:
     rates = watched.rates[-1] if watched.rates else None
     if status.left_bytes:
         to_go = "nobody can know how long" if status.time_to_go_s is None else f"{lasted(status.time_to_go_s)} to go"

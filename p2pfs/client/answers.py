@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from p2pfs.client.grown import Grown
+from p2pfs.client.extra_fields import Grown
 from p2pfs.client.notebook import readable
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 
 
 class Progress(NamedTuple):

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from p2pfs.client.fetching import Fetching
-from p2pfs.client.naming import Naming
-from p2pfs.client.operating import Operating
-from p2pfs.client.recovery import Recovery
-from p2pfs.client.storing import Storing
+from p2pfs.client.api.admin import AdminApi
+from p2pfs.client.api.get import GetApi
+from p2pfs.client.api.names import NamesApi
+from p2pfs.client.api.recovery import RecoveryApi
+from p2pfs.client.api.store import StoreApi
 
 
-class Client(Storing, Fetching, Naming, Operating, Recovery):
+class Client(StoreApi, GetApi, NamesApi, AdminApi, RecoveryApi):
     """A p2pfs node, reached over its control socket or by HOST:PORT.
 
     Every method raises children of `p2pfs.errors.P2pfsError` only. A REF is a CID (object or text), CID/path, a pin's

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client.parsing import parse, parse_line
 from p2pfs.client.reports import Facts
-from p2pfs.core import wire
+from p2pfs.core.protocol import wire
 from p2pfs.units import format_duration, format_size
 
 CLOCK_S = 10.0

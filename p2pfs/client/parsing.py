@@ -13,8 +13,8 @@ from collections.abc import Callable, Hashable
 from typing import Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.core import wire
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import wire
 
 R = TypeVar("R", bound=tuple[Any, ...])
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.client.grown import Grown
+from p2pfs.client.extra_fields import Grown
 from p2pfs.client.notebook import readable
-from p2pfs.core.cid import CID
 from p2pfs.core.health import Figures, Problem
-from p2pfs.core.voters import LedgerView
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.raft.group_view import LedgerView
 
 
 class AuditStep(NamedTuple):

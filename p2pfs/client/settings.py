@@ -22,7 +22,7 @@ def settings_path() -> str:
     return os.path.join(home, "p2pfs", "client.ini")
 
 
-class Place(NamedTuple):
+class NodeLocation(NamedTuple):
     """A node, and how it is reached."""
 
     node: str = ""
@@ -42,9 +42,9 @@ class Settings(NamedTuple):
     """The key file, for storing and reading."""
     preserve: bool = False
     """Store modes and times, too."""
-    client: Place = Place()
+    client: NodeLocation = NodeLocation()
     """The node to use."""
-    clusters: Mapping[str, Place] = MappingProxyType({})
+    clusters: Mapping[str, NodeLocation] = MappingProxyType({})
     """Other ones, by the name that the user gave their cluster."""
 
 
@@ -84,15 +84,15 @@ def _parse(data: bytes, path: str) -> Settings:
         except errors.UsageError as error:
             raise errors.ConfigError(f"{setting.place}: {key}: {error}") from None
     clusters = {
-        section.removeprefix("cluster ").strip('"'): Place(**values)  # [cluster "work"], as git would have it
+        section.removeprefix("cluster ").strip('"'): NodeLocation(**values)  # [cluster "work"], as git would have it
         for section, values in found.items() if section.startswith("cluster ")
     }
-    return Settings(**found.get("store", {}), client=Place(**found.get("client", {})), clusters=clusters)
+    return Settings(**found.get("store", {}), client=NodeLocation(**found.get("client", {})), clusters=clusters)
 
 
 def _read_node(text: str) -> str:
     from p2pfs import ini
-    from p2pfs.client.pool import is_socket_path
+    from p2pfs.client.rpc.pool import is_socket_path
 
     return ini.read_path(text) if text and is_socket_path(text) else text
 

@@ -17,7 +17,7 @@ from p2pfs.config import kinds
 from p2pfs.config.kinds import Secret
 from p2pfs.config.options import ROWS, SECTIONS, Config, Row
 from p2pfs.ini import Setting
-from p2pfs.private import require_private
+from p2pfs.secret_files import require_private
 
 MAX_FILE = 1 << 20
 MAX_SOCKET_PATH = 107

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.shortage import Shortage
+from p2pfs.core.node_shortage import Shortage
 from p2pfs.units import format_duration, format_size
 
 _MAX_COUNT = 2**63 - 1

@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.directory import MAX_TARGET_BYTES, check_name
+from p2pfs.core.ipld.directory import MAX_TARGET_BYTES, check_name
 from p2pfs.crypt.segments import KEY_BYTES, Cipher
 
 CONTEXT = b"p2pfs 1 index"

@@ -15,7 +15,7 @@ import re
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import AROUND, SCHEME
 from p2pfs.crypt.keys import ROOT_SALT_BYTES
 from p2pfs.crypt.segments import KEY_BYTES

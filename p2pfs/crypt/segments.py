@@ -30,7 +30,7 @@ SALT_BYTES = 32
 PREFIX_BYTES = 7
 HEADER_BYTES = 1 + SALT_BYTES + PREFIX_BYTES
 TAG_BYTES = 16
-MOST_SEGMENTS = 2**32
+MAX_SEGMENTS = 2**32
 _STEP = SEGMENT_BYTES - TAG_BYTES
 """Plain bytes of a segment that is neither the first nor the last."""
 
@@ -62,7 +62,7 @@ def capacity(number: int) -> int:
 def sealed_size(plain_bytes: int) -> int:
     """Bytes of the sealed stream. Raises Refused for what is too long for one."""
     count = -(-(plain_bytes + HEADER_BYTES) // _STEP)
-    if count > MOST_SEGMENTS:
+    if count > MAX_SEGMENTS:
         raise errors.Refused(f"{plain_bytes} bytes are more than one encrypted file can hold (4 PiB)")
     return plain_bytes + HEADER_BYTES + max(1, count) * TAG_BYTES
 
@@ -71,7 +71,7 @@ def plain_size(sealed_bytes: int) -> int:
     """Bytes of the plain stream, if it is a sealed one of this size. Raises Corrupt for a size that none has."""
     count = -(-sealed_bytes // SEGMENT_BYTES)
     plain_bytes = sealed_bytes - HEADER_BYTES - count * TAG_BYTES
-    if plain_bytes < 0 or count > MOST_SEGMENTS or sealed_size(plain_bytes) != sealed_bytes:
+    if plain_bytes < 0 or count > MAX_SEGMENTS or sealed_size(plain_bytes) != sealed_bytes:
         raise errors.Corrupt(f"{sealed_bytes} bytes are no encrypted file: it was cut, or is none")
     return plain_bytes
 

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
-from p2pfs.core import wire
-from p2pfs.net import names
-from p2pfs.net.patience import Hear, hear_nothing
+from p2pfs.core.protocol import wire
+from p2pfs.net import dns
 from p2pfs.net.stream import Limits, Stream
+from p2pfs.net.timeouts import Hear, hear_nothing
 
 if TYPE_CHECKING:
     import ssl
@@ -263,7 +263,7 @@ def _check(secure: ssl.SSLSocket, address: str, expect_id: str | None, refusal: 
 
 def _connect_tcp(address: str, deadline_s: float) -> socket.socket:
     try:
-        return names.connect(*split_address(address), deadline_s)
+        return dns.connect(*split_address(address), deadline_s)
     except TimeoutError:
         raise errors.Unreachable(f"{address} does not answer within {deadline_s:g} s") from None
     except (OSError, UnicodeError) as error:  # UnicodeError: a host name that DNS cannot have

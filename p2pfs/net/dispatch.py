@@ -7,17 +7,18 @@ import time
 from collections.abc import Callable, Mapping
 
 from p2pfs import errors, metrics
-from p2pfs.core import rights, wire
-from p2pfs.core.wire import Line
-from p2pfs.net import doorman
-from p2pfs.net.doorman import Doorman
+from p2pfs.core.auth import rights
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net import connection_limits
+from p2pfs.net.connection_limits import ConnectionLimiter
 from p2pfs.net.session import Session
 from p2pfs.net.stream import Limits, Stream
 
 log = logging.getLogger(__name__)
 
 MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
-"""What a byte of a message counts for (`doorman.MESSAGES_PER_S`), by what it costs; of another control verb 1,
+"""What a byte of a message counts for (`connection_limits.MESSAGES_PER_S`), by what it costs; of another control verb 1,
 of any other verb nothing."""
 ANSWER_WEIGHT = 1 / 4
 """The same, for the answer to a message."""
@@ -30,7 +31,7 @@ Handler = Callable[[Session, Line], None]
 class Dispatcher:
     """Answers the requests of all connections."""
 
-    def __init__(self, handlers: Mapping[str, Handler], doorman: Doorman, limits: Limits) -> None:
+    def __init__(self, handlers: Mapping[str, Handler], doorman: ConnectionLimiter, limits: Limits) -> None:
         """`handlers`: by verb."""
         self._handlers = handlers
         self._doorman = doorman
@@ -87,7 +88,7 @@ class Dispatcher:
         """Have the request answered; a message that comes too fast after others of the same member waits before."""
         party, name = session.party, line.verb.name
         weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if party.kind == "member" else 0.0
-        kind, size = "probes" if name in PROBES else "messages", doorman.REQUEST_BYTES + weight * line.length
+        kind, size = "probes" if name in PROBES else "messages", connection_limits.REQUEST_BYTES + weight * line.length
         if weight and (wait_s := self._doorman.charge(party, kind, size)) > 0:
             time.sleep(wait_s)
         self._handlers[name](session, line)

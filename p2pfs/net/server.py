@@ -1,7 +1,7 @@
 """The answering side: listeners, and one task for each connection; what is asked there goes to `net/dispatch.py`.
 
 How tasks are spawned is injected: greenlets in the daemon, threads in tests. Who may connect how often is
-`net/doorman.py`. At the control socket the accept loop takes a slot before it accepts, so that who is too many waits
+`net/connection_limits.py`. At the control socket the accept loop takes a slot before it accepts, so that who is too many waits
 in the kernel's queue.
 """
 
@@ -17,12 +17,13 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors, metrics
-from p2pfs.core import rights, wire
-from p2pfs.core.rights import Right
+from p2pfs.core.auth import rights
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol import wire
 from p2pfs.net import listen, tls
 from p2pfs.net.connection import Connection
+from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
 from p2pfs.net.dispatch import Dispatcher, Handler
-from p2pfs.net.doorman import Doorman, Stranger
 from p2pfs.net.session import Session
 from p2pfs.net.stream import Limits, Stream
 from p2pfs.net.tls import Party, Refusal
@@ -81,7 +82,7 @@ class Server:
         self._limits = limits or Limits()
         self._refusal = refusal
         self._control_slots = semaphore(CONTROL_SLOTS)
-        self._doorman = Doorman(max_connections)
+        self._doorman = ConnectionLimiter(max_connections)
         self.know_members = self._doorman.know
         self._doors: list[_Door] = []
         self._sessions: dict[Session, Stream] = {}
@@ -188,7 +189,7 @@ class Server:
         """A user's reader may pause (`cat | less`); a member that does is not well."""
         return self._limits if party.kind == "member" else self._limits._replace(taking_s=self._limits.idle_s)
 
-    def _connection(self, context: Context, stranger: Stranger, address: Any) -> None:
+    def _connection(self, context: Context, stranger: UnauthenticatedClient, address: Any) -> None:
         try:
             try:
                 secure, party = self._authenticate(context, stranger, address)
@@ -208,7 +209,7 @@ class Server:
         finally:
             stranger.sock.close()
 
-    def _authenticate(self, context: Context, stranger: Stranger, address: Any) -> tuple[ssl.SSLSocket, Party]:
+    def _authenticate(self, context: Context, stranger: UnauthenticatedClient, address: Any) -> tuple[ssl.SSLSocket, Party]:
         secure = stranger.put_in(lambda plain: tls.prepare(plain, context()))
         tls.accept(secure, f"{address[0]}:{address[1]}", self._limits.handshake_s)
         return secure, tls.party_of(secure)

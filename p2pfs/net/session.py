@@ -8,10 +8,10 @@ from collections.abc import Callable
 from typing import Any
 
 from p2pfs import errors, metrics
-from p2pfs.core import wire
-from p2pfs.core.rights import Right
-from p2pfs.core.wire import Line
-from p2pfs.net import doorman
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net import connection_limits
 from p2pfs.net.stream import Stream
 from p2pfs.net.tls import Party
 
@@ -41,7 +41,7 @@ class Session:
     @property
     def whose(self) -> str | None:
         """Whom its share of the node's room counts for; None: who may open the control socket has no limit."""
-        return None if self.party.kind == "local" else doorman.who(self.party)
+        return None if self.party.kind == "local" else connection_limits.who(self.party)
 
     def begin(self) -> None:
         """Before the next request; for the server."""

@@ -18,8 +18,8 @@ import time
 from collections.abc import Callable, Sequence
 
 from p2pfs import errors
-from p2pfs.core import wire
-from p2pfs.net.patience import Hear, Limits, Patience, Taken, hear_nothing, is_on_its_way
+from p2pfs.core.protocol import wire
+from p2pfs.net.timeouts import Hear, Limits, Taken, Timeouts, hear_nothing, is_on_its_way
 
 __all__ = ["Limits", "Stream"]
 
@@ -240,7 +240,7 @@ class Stream:
         # TCP_CORK, with SO_RCVLOWAT at the reader, saves a quarter of TLS by itself, and nothing between busy nodes.
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
-        patience = Patience(self._sock, self.limits, size, hear)
+        patience = Timeouts(self._sock, self.limits, size, hear)
         for piece in pieces:
             with memoryview(piece) as view:
                 done = 0
@@ -249,12 +249,12 @@ class Stream:
 
     def send_with_descriptors(self, line: bytes, fds: Sequence[int], hear: Hear = hear_nothing) -> None:
         """Send a line with open files, over a unix socket; else as `send`."""
-        patience = Patience(self._sock, self.limits, len(line), hear)
+        patience = Timeouts(self._sock, self.limits, len(line), hear)
         sent = self._send_some(lambda: socket.send_fds(self._sock, [line], list(fds)), patience)
         if sent < len(line):
             self.send(line[sent:], hear=hear)
 
-    def _send_some(self, send: Callable[[], int], patience: Patience) -> int:
+    def _send_some(self, send: Callable[[], int], patience: Timeouts) -> int:
         """What `send` returns, as soon as it can send anything."""
         patience.renew()
         try:

@@ -23,9 +23,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core import invitation, rights
-from p2pfs.core.rights import Right
-from p2pfs.private import require_private
+from p2pfs.core.auth import invitation, rights
+from p2pfs.core.auth.rights import Right
+from p2pfs.secret_files import require_private
 
 PEM = "-----BEGIN "
 """What a certificate as text begins with, and no path does."""

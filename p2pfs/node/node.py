@@ -9,46 +9,46 @@ from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.member import Member, machine_of
-from p2pfs.core.membership import Change, Membership, Timing
-from p2pfs.core.revocation import Revocations
+from p2pfs.core.swim.member import Member, machine_of
+from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
+from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.server import Server
 from p2pfs.net.tls import Party
-from p2pfs.node.doors import Doors
+from p2pfs.node.gateway_process import GatewayProcesses
+from p2pfs.node.handlers import table
+from p2pfs.node.handlers.admin import DRAINING, await_drained
+from p2pfs.node.handlers.health_monitor import HealthMonitor
+from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.gossip import Gossip
-from p2pfs.node.members.hello import Caller, new_instance
+from p2pfs.node.members.handshake import Caller, new_instance
 from p2pfs.node.members.identity import Identity, look_for_data, remind_of_id
 from p2pfs.node.members.invitations import Invitations
-from p2pfs.node.members.lending import Lending
 from p2pfs.node.members.peers import Peers
-from p2pfs.node.names.clock import Clock
-from p2pfs.node.names.contents import Contents
-from p2pfs.node.names.expiring import Expiring
-from p2pfs.node.names.levelling import Levelling
-from p2pfs.node.names.pinning import Pinning
-from p2pfs.node.names.replicated_ledger import ReplicatedLedger
+from p2pfs.node.members.reverse_dial import ReverseDialer
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.catalog import ReplicatedCatalog
+from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.meta.lifecycle import LifecycleWorker
+from p2pfs.node.meta.replicated_ledger import ReplicatedLedger
+from p2pfs.node.repair.audit import Audit
+from p2pfs.node.repair.disk_monitor import DiskMonitor
+from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.repair.traffic import TrafficLog
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
-from p2pfs.node.transfer.local import LocalStore
-from p2pfs.node.transfer.place import Placer
-from p2pfs.node.transfer.reading import Reader
-from p2pfs.node.transfer.small import SmallReader
-from p2pfs.node.upkeep.audit import Audit
-from p2pfs.node.upkeep.scrub import Scrub
-from p2pfs.node.upkeep.traffic import TrafficLog
-from p2pfs.node.upkeep.watching import Watch
-from p2pfs.node.verbs import handlers
-from p2pfs.node.verbs.for_operators import DRAINING, await_drained
-from p2pfs.node.verbs.monitor import HealthMonitor
-from p2pfs.node.verbs.services import Services
-from p2pfs.store.catalog import ANEW, COMPARED, Catalog
-from p2pfs.store.clock import load_checkpoint, save_checkpoint
-from p2pfs.store.disk import DiskStore
-from p2pfs.store.files import lock_data_dir, prepare_data_dir
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.reader import Reader
+from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.transfer.small_reads import SmallReader
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
 from p2pfs.store.layout import TEMP
-from p2pfs.store.revoked import load_revoked, repair_revoked, save_revoked
-from p2pfs.store.roster import COPIES, is_list_lost, load_members, save_members
+from p2pfs.store.meta.catalog import ANEW, COMPARED, Catalog
+from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
+from p2pfs.store.meta.members_file import COPIES, is_list_lost, load_members, save_members
+from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked, save_revoked
 from p2pfs.version import VERSION
 
 log = logging.getLogger(__name__)
@@ -115,7 +115,7 @@ class Node:
                 "the list of members is lost: this node collects nothing until another one calls. Set [cluster] seeds; "
                 "or, if it is the only member, make %s an empty file and restart", self._data_dir / COPIES[0],
             )
-        clock = Clock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
+        clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
         membership.merge(time.monotonic(), [row for row in load_members(self._data_dir) if row.id != me.id], "")
         cluster.changed()
@@ -173,27 +173,27 @@ class Node:
         server.listen_unix(self.control_path, node.control_mode, lambda: self.config.node.control_rights)
         return server
 
-    def _timing(self) -> Timing:
+    def _timing(self) -> SwimTiming:
         repair = self.config.repair
-        return Timing(
+        return SwimTiming(
             probe_interval_s=repair.probe_interval, probe_timeout_s=repair.probe_timeout,
             suspicion_min_s=repair.suspicion_min, sync_interval_s=repair.push_pull_interval,
         )
 
     def _assemble(
-        self, started: float, caller: Caller, local: LocalStore, catalog: Catalog, cluster: Cluster, clock: Clock
+        self, started: float, caller: Caller, local: LocalStore, catalog: Catalog, cluster: Cluster, clock: ClusterClock
     ) -> Services:
         config = self.config
         own = BufferPool("own", config.node.buffers // 2)
         paced = BufferPool("paced", config.node.buffers // 4)
-        pinning = Pinning(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
-        levelling = Levelling(pinning, cluster, self._data_dir, config.repair.sync_interval)
+        pinning = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
+        levelling = AntiEntropy(pinning, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
-        contents = Contents(
+        contents = GcRoots(
             pinning, ledger.keeping, ledger.check_collectable, self._copies, ledger.checks.check_complete
         )
         fetcher = Fetcher(local, cluster, own, self._copies)
-        placer = Placer(local, cluster, self._data_dir / TEMP)
+        placer = Replicator(local, cluster, self._data_dir / TEMP)
         return Services(
             config=config, caller=caller, identity=self.identity, started=started, local=local, own_buffers=own,
             serve_buffers=BufferPool("serve", config.node.buffers // 4), paced_buffers=paced, cluster=cluster,
@@ -204,7 +204,7 @@ class Node:
             small=SmallReader(local, cluster, fetcher, own, self._copies),
             audit=Audit(local, cluster, fetcher, placer, levelling, contents, lambda: self.config),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (pinning.check, ledger.scrub)),
-            traffic=TrafficLog(), invitations=self._invitations, doors=Doors(config), s3_door=Doors(config, "s3"),
+            traffic=TrafficLog(), invitations=self._invitations, doors=GatewayProcesses(config), s3_door=GatewayProcesses(config, "s3"),
         )
 
     def _copies(self) -> int:
@@ -212,10 +212,10 @@ class Node:
 
     def _begin(self) -> None:
         services = self.services
-        self._server.start(handlers.bind(services))
+        self._server.start(table.bind(services))
         services.gossip.start()
         cluster = services.cluster
-        self._lending = Lending(
+        self._lending = ReverseDialer(
             lambda: cluster.borrowers, lambda member: cluster.peers.get(member).dial(), self._server.serve_dialled
         )
         self._lending.start()
@@ -223,7 +223,7 @@ class Node:
         services.pinning.start()
         services.levelling.start()
         services.ledger.start()
-        Expiring(
+        LifecycleWorker(
             services.keeping, services.desk, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
         ).start()
         services.audit.start()
@@ -231,7 +231,7 @@ class Node:
         services.traffic.start()
         services.doors.start()
         services.s3_door.start()
-        self._watch = Watch(
+        self._watch = DiskMonitor(
             services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error)
         )
         self._watch.start()
@@ -245,7 +245,7 @@ class Node:
 
     # --- while it runs -------------------------------------------------------------------------------
 
-    def _changed(self, changes: list[Change]) -> None:
+    def _changed(self, changes: list[MemberChange]) -> None:
         self._members_changed = True
         self._tell_server()
         if not all(change.old for change in changes):

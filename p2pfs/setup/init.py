@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from p2pfs.config import is_loopback, new_secret, split_address
 from p2pfs.node.members.invitations import LASTS_S, Invitations
+from p2pfs.setup.node_files import Site
 from p2pfs.setup.service import is_of_service
-from p2pfs.setup.site import Site
 
 
 def init(path: str, options: list[str]) -> list[str]:

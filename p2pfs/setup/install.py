@@ -14,9 +14,9 @@ from typing import NamedTuple
 import docopt
 
 from p2pfs import errors
-from p2pfs.setup import service, shared
+from p2pfs.setup import service, system_files
 from p2pfs.setup.service import CONFIG_DIR, DATA_DIR, UNIT, USER
-from p2pfs.store.files import disk_error
+from p2pfs.store.datadir import disk_error
 
 USAGE = """\
 p2pfs-node install: put service, man pages and completion where the system looks for them, and both commands on the
@@ -65,9 +65,9 @@ def install(argv: list[str]) -> Iterator[str]:
     is_mine, is_dry = given["--user"], given["--dry-run"]
     if os.geteuid() != 0 and not is_mine and not is_dry:
         raise errors.Refused("this takes root; --user installs it for you alone")
-    files = shared.files(Path(os.path.realpath(sys.argv[0])).parent, is_mine)
+    files = system_files.files(Path(os.path.realpath(sys.argv[0])).parent, is_mine)
     if not is_mine and not given["--remove"]:
-        shared.see_python()
+        system_files.see_python()
     for step in _removal(files, is_mine) if given["--remove"] else _installation(files, is_mine):
         yield step.said
         if not is_dry:

@@ -9,9 +9,9 @@ from collections.abc import Callable
 
 from p2pfs import errors, units
 from p2pfs.config import ROWS, split_address
-from p2pfs.core.invitation import Token, parse_token
-from p2pfs.setup.guest import ask
-from p2pfs.setup.site import LISTEN, Site, is_there
+from p2pfs.core.auth.invitation import InvitationToken, parse_token
+from p2pfs.setup.join_request import ask
+from p2pfs.setup.node_files import LISTEN, Site, is_there
 
 
 def join(text: str, path: str, options: list[str], now: Callable[[], float] = time.time) -> list[str]:
@@ -42,7 +42,7 @@ def join(text: str, path: str, options: list[str], now: Callable[[], float] = ti
     return [*lines, *site.summary(config)]
 
 
-def _listen(token: Token) -> str:
+def _listen(token: InvitationToken) -> str:
     """The usual port, on the address that this machine has on the way to the node that invited."""
     if variable := os.environ.get(ROWS[LISTEN].variable):
         return variable

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.config import Config, new_secret
-from p2pfs.core import wire
-from p2pfs.core.buckets import BUCKET, may_be_bucket
-from p2pfs.core.ledger import ABSENT, Change, Place
+from p2pfs.core.meta.buckets import BUCKET, may_be_bucket
+from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.core.protocol import wire
 from p2pfs.net.connection import Connection, connect
-from p2pfs.setup.site import Site, is_there
+from p2pfs.setup.node_files import Site, is_there
 
 CONFIG = "node.ini"
 CONNECT_S = 10.0
@@ -77,7 +77,7 @@ def open_shop(config: Config, wanted: Wanted) -> Key:
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_S, None)) as connection:
         key = _key(connection, wanted)
         for name in wanted.buckets:
-            place = Place(BUCKET, "", name)
+            place = RowKey(BUCKET, "", name)
             made = Change(((place, f'{{"at":{time.time_ns() // 1_000_000}}}'),), ((place, ABSENT),))
             connection.request("CHANGE", body=wire.dump_json(made.to_wire()))  # one that is there stays as it is
         return key

@@ -13,7 +13,7 @@ blocks over their allocation groups, and a start that has to clear it looks at 1
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.core.multihash import BLAKE3, SHA2_256, SHA2_512, SIZES, Multihash
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, SHA2_512, SIZES, Multihash
 from p2pfs.core.placement import SHARDS
 
 BLOCKS = "blocks"

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from botocore.config import Config
 
-from kit.cluster import Cluster, Node, free_port
-from kit.s3 import ACCESS, SECRET, make_key
-from p2pfs.core.ledger import Change, Place, Row
-from p2pfs.doors.node import Node as Gateway
+from devtools.harness.cluster import Cluster, Node, free_port
+from devtools.harness.s3 import ACCESS, SECRET, make_key
+from p2pfs.core.meta.ledger import Change, Row, RowKey
+from p2pfs.gateway.common.node_client import NodeClient as Gateway
 
 
 @contextlib.contextmanager
@@ -58,10 +58,10 @@ def contents(s3: Any, bucket: str) -> list[Any]:
 
 def rows(node: Node, kind: str, bucket: str = "") -> list[Row]:
     with Gateway(str(node.control)) as gateway:
-        return [Row.from_wire(list(row)) for row in gateway.rows(after=Place(kind, bucket, "", -(2**63)))["rows"]]
+        return [Row.from_wire(list(row)) for row in gateway.rows(after=RowKey(kind, bucket, "", -(2**63)))["rows"]]
 
 
-def change(node: Node, *written: tuple[Place, str | dict[str, Any] | None]) -> None:
+def change(node: Node, *written: tuple[RowKey, str | dict[str, Any] | None]) -> None:
     values = tuple((place, json.dumps(value) if isinstance(value, dict) else value) for place, value in written)
     with Gateway(str(node.control)) as gateway:
         assert isinstance(gateway.change(Change(values)), int)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from kit import cluster as processes
-from kit.cluster import Cluster
+from devtools.harness import cluster as processes
+from devtools.harness.cluster import Cluster
 
 processes.is_warm = True
 

@@ -6,10 +6,10 @@ import io
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from p2pfs.core import car, dag, unixfs
-from p2pfs.core.cid import CID
-from p2pfs.core.layout import Block
-from p2pfs.core.multihash import Multihash
+from p2pfs.core.ipld import car, dag, unixfs
+from p2pfs.core.ipld.balanced import Block
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash
 from tests.unit.core.dags import file_node, node, raw
 
 ASCII = b"hello application/vnd.ipld.car\n"

@@ -10,8 +10,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from kit.cluster import ROOT, Cluster, wait_until
-from kit.s3 import ACCESS, SECRET, Door
+from devtools.harness.cluster import ROOT, Cluster, wait_until
+from devtools.harness.s3 import ACCESS, SECRET, S3Client
 
 SECONDS = 280.0
 HOME = ROOT / ".peers" / "s3"
@@ -25,7 +25,7 @@ class Served:
         self.cluster = cluster
         self.ports = ports
         self.urls = [f"http://127.0.0.1:{port}" for port in ports]
-        self.door = Door(ports)
+        self.door = S3Client(ports)
 
     def environment(self, node: int = 0, **more: str) -> dict[str, str]:
         """For a client of this node. No client may look for a region or a key at the address of a cloud."""

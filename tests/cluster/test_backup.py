@@ -18,14 +18,14 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kit.cluster import ROOT, Node
-from kit.s3 import ACCESS, SECRET
+from devtools.harness.cluster import ROOT, Node
+from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import Client, errors
-from p2pfs.client.backup_folder import BackupFolder, block_name
-from p2pfs.core import conflicts, ledger_dump
-from p2pfs.core.buckets import value_of
-from p2pfs.core.cid import CID
-from p2pfs.core.ledger import Place, Row
+from p2pfs.client.backup.directory_layout import BackupFolder, block_name
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta import conflicts, ledger_dump
+from p2pfs.core.meta.buckets import value_of
+from p2pfs.core.meta.ledger import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
 
 MIB = 1024 * 1024
@@ -159,7 +159,7 @@ def test_an_interrupted_export_leaves_the_one_before(source: Source, client: Cli
 
 def test_lost_content_is_named_and_expires_no_export(source: Source, client: Client, tmp_path: Path) -> None:
     backup = shutil.copytree(source.backup, tmp_path / "backup")
-    place = Place("object", "plain", "lost")
+    place = RowKey("object", "plain", "lost")
     cid = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
     change(source.node, (place, {"at": 1, "id": 1, "cid": cid, "size": 3, "is_null": True}))
     try:
@@ -214,13 +214,13 @@ def test_a_second_copy_is_imported_and_a_damaged_dump_changes_nothing(
     source: Source, client: Client, tmp_path: Path
 ) -> None:
     value = next(row.value for row in rows(source.node, "object", "plain") if row.place.key == "ü/small")
-    bucket = Row(Place("bucket", "", "zz-second"), 1, '{"at":1}')
-    gone, stays, torn = (Row(Place("object", "zz-second", key), 2, value) for key in ("gone", "stays", "torn"))
-    others = [Row(Place("incident", "", "x"), 2, "{}"), Row(conflicts.place_of("h", gone.place), 2, value)]
+    bucket = Row(RowKey("bucket", "", "zz-second"), 1, '{"at":1}')
+    gone, stays, torn = (Row(RowKey("object", "zz-second", key), 2, value) for key in ("gone", "stays", "torn"))
+    others = [Row(RowKey("incident", "", "x"), 2, "{}"), Row(conflicts.place_of("h", gone.place), 2, value)]
 
     def checkpoint(*state: Row) -> bytes:
         digest = sum(map(ledger_dump.row_checksum, state)) & ledger_dump.DIGEST_MASK
-        return ledger_dump.checkpoint_line(ledger_dump.Checkpoint(3, digest, {}))
+        return ledger_dump.checkpoint_line(ledger_dump.DumpCheckpoint(3, digest, {}))
 
     text = b"".join([
         ledger_dump.header_line(), *map(ledger_dump.row_line, (bucket, gone)), checkpoint(bucket, gone),
@@ -276,7 +276,7 @@ def test_an_export_is_of_one_moment_and_of_any_length(tmp_path: Path) -> None:
         s3.create_bucket(Bucket="many")
         list(threads.map(lambda it: s3.put_object(Bucket="many", Key=f"m{it}", Body=b"%d" % it), range(count)))
         value = value_of(rows(old, "object", "many")[0])
-        ends = [Place("object", "many", key) for key in "az"]
+        ends = [RowKey("object", "many", key) for key in "az"]
         change(old, *((place, value) for place in ends))
         writing = threads.submit(
             lambda: [change(old, *((it, value | {"id": id}) for it in ends)) for id in range(1, 200)]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.bench.__main__ import ROWS, main
+from devtools.bench.__main__ import ROWS, main
 
 JUDGED = {
     "loopback": [], "ids": [], "ready": ["< 400"], "overhead": ["< 150"],

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kit.peers import peer as peers
-from kit.peers.__main__ import PEERS, main
-from kit.peers.table import HEAD, Result
-from kit.processes import Cost
+from devtools.competitors import peer as peers
+from devtools.competitors.__main__ import PEERS, main
+from devtools.competitors.table import HEAD, Result
+from devtools.harness.processes import Cost
 
 
 @pytest.mark.slow

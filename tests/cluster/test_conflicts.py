@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from kit.cluster import Node, wait_until
-from kit.raft import await_voters, leader
-from kit.s3 import make_key
+from devtools.harness.cluster import Node, wait_until
+from devtools.harness.raft import await_voters, leader
+from devtools.harness.s3 import make_key
 from p2pfs import errors
-from p2pfs.core import conflicts
-from p2pfs.core.ledger import Place, Row
+from p2pfs.core.meta import conflicts
+from p2pfs.core.meta.ledger import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
 
 
@@ -37,7 +37,7 @@ def s3(lone: tuple[Node, Any]) -> Any:
 @contextlib.contextmanager
 def discarded(node: Node, *buckets: str) -> Iterator[None]:
     """What is written in the block is undone, and left as conflicts."""
-    def state() -> dict[Place, Row]:
+    def state() -> dict[RowKey, Row]:
         groups = [("bucket", ""), ("key", ""), *((kind, it) for it in buckets for kind in ("object", "version"))]
         return {row.place: row for group in groups for row in rows(node, *group)}
 

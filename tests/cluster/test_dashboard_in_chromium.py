@@ -16,10 +16,10 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.ui import WebDriverWait
 
-from kit import browser
-from kit.browser import Browser
-from kit.cluster import Cluster, wait_until
-from kit.s3 import make_key
+from devtools.harness import browser
+from devtools.harness.browser import Browser
+from devtools.harness.cluster import Cluster, wait_until
+from devtools.harness.s3 import make_key
 from p2pfs import Client
 
 pytestmark = [

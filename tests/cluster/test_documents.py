@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import CLI, ROOT, Cluster, free_port, wait_until
+from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
 from tests.test_docs import cells, section
 
 RECOVER = ROOT / "docs" / "recover.py"

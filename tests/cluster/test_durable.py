@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 
 CALLS = "fsync,fdatasync,rename,renameat,renameat2,openat,write,pwrite64,sendto,sendmsg"
 _LINE = re.compile(r"(\d+) +(\d+\.\d+) (?:<\.\.\. \w+ resumed>|(\w+)\()(.*)")

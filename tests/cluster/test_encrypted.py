@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from kit import warm
-from kit.cluster import CLI, Cluster, Node
-from kit.demo import is_same_tree
+from devtools.demo import is_same_tree
+from devtools.harness import forkserver
+from devtools.harness.cluster import CLI, Cluster, Node
 from p2pfs import CID, Client
 from p2pfs.crypt.links import Link
 from p2pfs.crypt.segments import SEGMENT_BYTES, capacity
@@ -51,7 +51,7 @@ def inside(link: str, path: str) -> str:
 
 def cat(node: Node, ref: str, *options: str) -> tuple[int, bytes, bytes]:
     """Exit code, standard output and standard error."""
-    done = warm.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=120)
+    done = forkserver.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=120)
     return done.returncode, done.stdout, done.stderr
 
 

@@ -30,15 +30,15 @@ from urllib.parse import quote, urlsplit
 
 import pytest
 
-from kit.cluster import Cluster, Node
-from p2pfs.core import unixfs
-from p2pfs.core.cid import CBOR, CID, JSON
-from p2pfs.core.layout import Block
+from devtools.harness.cluster import Cluster, Node
+from p2pfs.core.ipld import unixfs
+from p2pfs.core.ipld.balanced import Block
+from p2pfs.core.ipld.cid import CBOR, CID, JSON
 from tests.cluster.gateway import ASCII, MULTIBLOCK, PIECES, TRICKY, Tree, folder, pack, tree, unpack
 from tests.cluster.test_http_access import Answer, ask
 from tests.unit.core.dags import file_node, node, raw
-from tests.unit.core.test_documents import block, dag_cbor, dag_json
-from tests.unit.core.test_documents import link as link_in_cbor
+from tests.unit.core.ipld.test_dag_codecs import block, dag_cbor, dag_json
+from tests.unit.core.ipld.test_dag_codecs import link as link_in_cbor
 
 ABSENT = "QmYzfKSE55XCjD1MW128RfciAf2DViABhEiXfgVFMabSjN"
 FOREVER = "public, max-age=29030400, immutable"

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kit.cluster import Cluster
+from devtools.harness.cluster import Cluster
 
 SECONDS = 280.0
 CONTENT = b"0123456789" * 300_000

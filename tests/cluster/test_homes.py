@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node
+from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
-from p2pfs.client.deadline import Deadline
-from p2pfs.client.live_files import InLine
-from p2pfs.client.outgoing import outgoing
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.request_stream import outgoing
+from p2pfs.client.upload.live_files import InLine
 
 MIB = 1024 * 1024
 

@@ -16,12 +16,12 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from kit.cluster import ROOT, Cluster, Node, wait_until
+from devtools.harness.cluster import ROOT, Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.client import answers, reports
 from p2pfs.client.parsing import parse, plain
-from p2pfs.doors.api.describing import role_for
-from p2pfs.doors.api.routes import ROUTES
+from p2pfs.gateway.api.openapi import role_for
+from p2pfs.gateway.api.routes import ROUTES
 from tests.cluster.test_documents import fences, shell
 from tests.cluster.test_http_access import Answer, ask
 from tests.test_docs import cells, section

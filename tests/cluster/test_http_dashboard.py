@@ -15,18 +15,18 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from kit.cluster import Cluster, wait_until
+from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
-from p2pfs.core.glance import UNKNOWN, WHOLE
 from p2pfs.core.placement import SHARDS
-from p2pfs.doors.assets import FOLDER
-from p2pfs.doors.node import Node
-from p2pfs.doors.s3.rows import Bucket
-from p2pfs.doors.s3.shelves import Shelves
+from p2pfs.core.stats import UNKNOWN, WHOLE
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.web.assets import FOLDER
 from tests.cluster.test_http_access import ask
 from tests.cluster.test_http_api import Api
 
-MOST_BYTES = 150 * 1024
+MAX_BYTES = 150 * 1024
 """Of all that a browser loads, as it travels."""
 
 
@@ -85,7 +85,7 @@ def test_all_of_the_page_is_small_strict_and_our_own(dashboard: Dashboard) -> No
         source = (FOLDER / name).read_text()
         assert set(re.findall(r"https?://[\w.]+", source)) <= {"http://www.w3.org"}  # names of SVG, asked by nobody
         assert "innerHTML" not in source
-    assert total < MOST_BYTES
+    assert total < MAX_BYTES
 
 
 def test_who_may_not_see_it_hears_how_to_get_in(dashboard: Dashboard) -> None:
@@ -109,7 +109,7 @@ def test_events_tell_of_both_nodes_and_of_what_clients_did(dashboard: Dashboard)
     assert len(str(found["shards"])) == SHARDS
     assert {row["name"] for row in found["peers"]} == {"node-a", "node-b"}  # type: ignore[attr-defined]
     assert all(row["free"] > 0 for row in found["peers"])  # type: ignore[attr-defined]
-    node = Node(str(dashboard.node.control))
+    node = NodeClient(str(dashboard.node.control))
     hour = wait_until(lambda: [step for step in node.traffic() if step.read_bytes], 60, "a step is noted")
     assert hour[0].requests and hour[0].reads and sum(step.stored_bytes for step in node.traffic()) >= 11_000
 
@@ -127,7 +127,7 @@ def test_pins_are_found_by_all_words_with_the_number_of_their_versions(dashboard
 
 
 def test_what_is_in_a_bucket_is_listed_and_removed(dashboard: Dashboard) -> None:
-    Shelves(Node(str(dashboard.cluster[1].control))).make(Bucket("photos", 0, 1))
+    Backend(NodeClient(str(dashboard.cluster[1].control))).make(Bucket("photos", 0, 1))
     with Client(dashboard.node.control) as client:
         client.store(io.BytesIO(b"three"), name="s3://photos/2024/a b.jpg")
     (found,) = dashboard.json("GET", "dashboard/pins?fresh=&search=photos")["pins"]

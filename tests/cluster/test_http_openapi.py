@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster
+from devtools.harness.cluster import Cluster
 from tests.cluster.test_http_access import ask
 
 CONFIG = """

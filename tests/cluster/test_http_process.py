@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
-from kit.processes import MIB, family
+from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.processes import MIB, family
 from p2pfs import Client
 
 BIG = bytes(range(256)) * 4096 * 24

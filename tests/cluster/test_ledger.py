@@ -6,23 +6,23 @@ import json
 import time
 from pathlib import Path
 
-from kit.cluster import Cluster, wait_until
+from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import errors
-from p2pfs.core.ledger import ABSENT, Change, Place
-from p2pfs.doors.node import Node
+from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.gateway.common.node_client import NodeClient
 
 AGAIN_S = 20.0
 
 
-def door(cluster: Cluster, number: int) -> Node:
-    return Node(str(cluster[number].control))
+def door(cluster: Cluster, number: int) -> NodeClient:
+    return NodeClient(str(cluster[number].control))
 
 
-def key(number: int) -> Place:
-    return Place("object", "bucket", f"key{number:03}")
+def key(number: int) -> RowKey:
+    return RowKey("object", "bucket", f"key{number:03}")
 
 
-def change(node: Node, wanted: Change) -> int | Place:
+def change(node: NodeClient, wanted: Change) -> int | RowKey:
     """As a client that tries again when nobody can tell."""
     end = time.monotonic() + AGAIN_S
     while True:
@@ -33,7 +33,7 @@ def change(node: Node, wanted: Change) -> int | Place:
                 raise
 
 
-def rows(node: Node) -> list[object]:
+def rows(node: NodeClient) -> list[object]:
     """All objects of the bucket."""
     return list(node.rows(after=["object", "bucket", "", 0], limit=100)["rows"])
 

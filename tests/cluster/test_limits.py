@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
-from kit.attacks import Target
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.attacks import Target
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core import batches, wire
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.member import MAX_NEWS, MAX_ROWS, Member, news_to_wire
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.pins import MAX_NAME_BYTES
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.pins import MAX_NAME_BYTES
+from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.swim.member import MAX_NEWS, MAX_ROWS, Member, news_to_wire
 from p2pfs.net import tls
 from p2pfs.net.stream import Limits
-from p2pfs.node.verbs.for_members import HAVE_MOST
-from p2pfs.node.verbs.incoming import MAX_DEPTH
-from p2pfs.node.verbs.storing import MAX_REPLICAS
+from p2pfs.node.handlers.peer_requests import HAVE_MOST
+from p2pfs.node.handlers.store import MAX_REPLICAS
+from p2pfs.node.handlers.store_records import MAX_DEPTH
 
 CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(HAVE_MOST + 1)]
 ME = Member("", "evil", ("127.0.0.1:9",), incarnation=1)
@@ -49,7 +49,7 @@ def news(target: Target, rows: int) -> bytes:
 
 
 def blocks(count: int) -> bytes:
-    return batches.pack((cid, b"x") for cid in CIDS[:count])
+    return block_batch.pack((cid, b"x") for cid in CIDS[:count])
 
 
 MEMBER: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
@@ -57,11 +57,11 @@ MEMBER: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "digits of a length": (b"PUTS " + b"0" * (wire.MAX_LENGTH_DIGITS + 1) + b"\r\n", errors.ProtocolError),
     "a block": (b"PUT %s %d\r\n" % (str(CIDS[0]).encode(), wire.MAX_BLOCK + 1), errors.TooBig),
     "a message": (b"PIN %d\r\n" % (wire.MAX_MESSAGE + 1), errors.TooBig),
-    "CIDs of HAVE": (message("HAVE check", batches.pack_cids(CIDS)), errors.TooBig),
+    "CIDs of HAVE": (message("HAVE check", block_batch.pack_cids(CIDS)), errors.TooBig),
     "lines of DISCARD": (message("DISCARD", b"\n".join(b"%s 1" % str(cid).encode() for cid in CIDS)), errors.TooBig),
-    "blocks of PUTS": (message("PUTS", blocks(batches.MOST + 1)), errors.TooBig),
-    "a block of PUTS": (message("PUTS", batches.pack([(CIDS[0], bytes(wire.MAX_SMALL + 1))])), errors.TooBig),
-    "CIDs of GETS": (message("GETS", batches.pack_cids(CIDS[: batches.MOST + 1])), errors.TooBig),
+    "blocks of PUTS": (message("PUTS", blocks(block_batch.MOST + 1)), errors.TooBig),
+    "a block of PUTS": (message("PUTS", block_batch.pack([(CIDS[0], bytes(wire.MAX_SMALL + 1))])), errors.TooBig),
+    "CIDs of GETS": (message("GETS", block_batch.pack_cids(CIDS[: block_batch.MOST + 1])), errors.TooBig),
     "a bucket": (message("BUCKET 256", b""), errors.ProtocolError),
     "digests of a bucket": (b"BUCKET 0 %d\r\n" % (wire.MAX_BLOCK + 1), errors.TooBig),
     "half a digest": (message("BUCKET 0", b"x" * 17), errors.ProtocolError),
@@ -81,7 +81,7 @@ LOCAL: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "a small file": (message("STORE", b"{}") + b"SMALL - %d\r\n" % (wire.MAX_SMALL + 1), errors.TooBig),
     "a part": (message("STORE", b"{}") + b"FILE -\r\nPART %d\r\n" % (wire.MAX_PART + 1), errors.TooBig),
     "a frame of a CAR": (message("IMPORT", b"{}") + b"PART 4\r\n\xff\xff\xff\x7fEND\r\n", errors.Malformed),
-    "CIDs of READS": (message("READS", batches.pack_cids(CIDS[: batches.MOST + 1])), errors.TooBig),
+    "CIDs of READS": (message("READS", block_batch.pack_cids(CIDS[: block_batch.MOST + 1])), errors.TooBig),
     "a REF": (b"STAT %s\r\n" % (b"x" * wire.MAX_LINE), errors.TooLong),
 }
 

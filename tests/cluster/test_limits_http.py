@@ -20,14 +20,16 @@ from typing import NamedTuple
 
 import pytest
 
-from kit.cluster import Cluster, Node, free_port
-from kit.s3 import Answer, Door, send
+from devtools.harness.cluster import Cluster, Node, free_port
+from devtools.harness.s3 import Answer, S3Client, send
 from p2pfs import Client
-from p2pfs.core.ledger import MAX_VALUE_BYTES
-from p2pfs.doors import folders, incoming, pouring, server
-from p2pfs.doors.api.routes import MOST_PINS
-from p2pfs.doors.ipfs import listing, ranges
-from p2pfs.doors.s3 import documents, naming, objects, paging, policies
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
+from p2pfs.gateway.api.routes import MAX_PINS
+from p2pfs.gateway.common import tar_upload
+from p2pfs.gateway.http import parser, server, streaming
+from p2pfs.gateway.ipfs import listing, ranges
+from p2pfs.gateway.s3 import addressing, paging, policies, xml_documents
+from p2pfs.gateway.s3.handlers import objects
 from tests.cluster.buckets import rows, serving
 
 DATA = random.Random(1).randbytes(300_000)
@@ -71,8 +73,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 @pytest.fixture(scope="module")
-def s3(node: Node) -> Door:
-    s3 = Door([port_of(node, "s3")])
+def s3(node: Node) -> S3Client:
+    s3 = S3Client([port_of(node, "s3")])
     assert s3("PUT", "/public", headers={"x-amz-acl": "public-read-write"}).status == 200
     assert s3("PUT", "/public/data", DATA, headers={"x-amz-acl": "public-read"}).status == 200
     return s3
@@ -86,11 +88,11 @@ def gateway(node: Node) -> Port:
 
 
 @pytest.fixture(params=["s3", "gateway"])
-def port(request: pytest.FixtureRequest, node: Node, s3: Door, gateway: Port) -> Port:
+def port(request: pytest.FixtureRequest, node: Node, s3: S3Client, gateway: Port) -> Port:
     return gateway if request.param == "gateway" else Port(port_of(node, "s3"), "/public/data", {"Host": "x"})
 
 
-@pytest.mark.parametrize("count", [1050, pytest.param(server.MOST_CONNECTIONS, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [1050, pytest.param(server.MAX_CONNECTIONS, marks=pytest.mark.slow)])
 def test_connections(port: Port, count: int) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard < count + 500:
@@ -112,33 +114,33 @@ def test_connections(port: Port, count: int) -> None:
 
 def test_the_head_of_a_request(port: Port) -> None:
     for over, status in ((0, 200), (1, 400)):
-        fields = [f"X-{number}: y" for number in range(incoming.MOST_FIELDS - len(port.fields) + over)]
+        fields = [f"X-{number}: y" for number in range(parser.MAX_FIELDS - len(port.fields) + over)]
         assert port.ask(port.head(*fields))[0] == status
-        padding = "y" * (incoming.MAX_HEAD_BYTES - len(port.head("X: ")) + over)
+        padding = "y" * (parser.MAX_HEAD_BYTES - len(port.head("X: ")) + over)
         assert port.ask(port.head(f"X: {padding}"))[0] == status
     for over, status in ((0, 200), (1, 414)):
-        target = f"{port.target}?x-id=".ljust(incoming.MAX_TARGET_BYTES + over, "y")
+        target = f"{port.target}?x-id=".ljust(parser.MAX_TARGET_BYTES + over, "y")
         assert port.ask(port.head(target=target))[0] == status
 
 
 def test_ranges(gateway: Port) -> None:
-    text = ",".join(f"{number}-{number}" for number in range(0, 2 * ranges.MOST_RANGES, 2))
+    text = ",".join(f"{number}-{number}" for number in range(0, 2 * ranges.MAX_RANGES, 2))
     status, body = gateway.ask(gateway.head(f"Range: bytes={text}"))
-    assert (status, body.count(b"Content-Range")) == (206, ranges.MOST_RANGES)
+    assert (status, body.count(b"Content-Range")) == (206, ranges.MAX_RANGES)
     assert gateway.ask(gateway.head(f"Range: bytes={text},-1"))[0] == 416
 
 
-def test_key_metadata_and_document(s3: Door) -> None:
-    key, meta = "é" * (naming.MOST_KEY_BYTES // 2), "v" * (objects.MOST_META_BYTES - 1)
+def test_key_metadata_and_document(s3: S3Client) -> None:
+    key, meta = "é" * (addressing.MAX_KEY_BYTES // 2), "v" * (objects.MAX_META_BYTES - 1)
     assert s3("PUT", f"/public/{key}", b"x", headers={"x-amz-meta-n": meta}).status == 200
     assert s3("GET", f"/public/{key}").headers["x-amz-meta-n"] == meta
     assert s3("PUT", f"/public/{key}k").status == s3("PUT", "/public/k", headers={"x-amz-meta-nn": meta}).status == 400
     document = f"<Delete><Object><Key>{key}</Key></Object></Delete>".encode()
-    assert s3("POST", "/public", document.ljust(documents.MAX_BYTES + 1), {"delete": ""}).status == 400
-    assert s3("POST", "/public", document.ljust(documents.MAX_BYTES), {"delete": ""}).texts("Key") == [key]
+    assert s3("POST", "/public", document.ljust(xml_documents.MAX_BYTES + 1), {"delete": ""}).status == 400
+    assert s3("POST", "/public", document.ljust(xml_documents.MAX_BYTES), {"delete": ""}).texts("Key") == [key]
 
 
-def test_policy_and_settings(s3: Door, node: Node) -> None:
+def test_policy_and_settings(s3: S3Client, node: Node) -> None:
     def put_tags(size: int) -> Answer:
         values = ["v" * 250] * (size // 250) + ["v" * (size % 250)]
         tags = "".join(f"<Tag><Key>{at:02}</Key><Value>{value}</Value></Tag>" for at, value in enumerate(values))
@@ -148,7 +150,7 @@ def test_policy_and_settings(s3: Door, node: Node) -> None:
     policy = json.dumps({"Statement": [
         {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::settings/KEY"}]})
     for over, is_taken in ((1, False), (0, True)):
-        text = policy.replace("KEY", "k" * (policies.MOST_BYTES - len(policy) + 3 + over)).encode()
+        text = policy.replace("KEY", "k" * (policies.MAX_BYTES - len(policy) + 3 + over)).encode()
         assert (s3("PUT", "/settings", text, {"policy": ""}).status < 300) == is_taken
     size = 3000
     while (status := put_tags(size).status) < 300:
@@ -159,10 +161,10 @@ def test_policy_and_settings(s3: Door, node: Node) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_parts_of_an_object(s3: Door) -> None:
+def test_parts_of_an_object(s3: S3Client) -> None:
     """All parts but the last have 5 MiB, so 10,000 of them would be 49 GiB: the highest number stands in."""
     upload = {"uploadId": s3("POST", "/public/parts", query={"uploads": ""}).texts("UploadId")[0]}
-    last = documents.MOST_PARTS
+    last = xml_documents.MAX_PARTS
     assert s3("PUT", "/public/parts", b"x", {**upload, "partNumber": str(last + 1)}).status == 400
     etag = s3("PUT", "/public/parts", b"x", {**upload, "partNumber": str(last)}).headers["ETag"]
 
@@ -176,24 +178,24 @@ def test_parts_of_an_object(s3: Door) -> None:
 
 
 @pytest.mark.slow
-def test_pages(s3: Door, gateway: Port, node: Node, tmp_path: Path) -> None:
+def test_pages(s3: S3Client, gateway: Port, node: Node, tmp_path: Path) -> None:
     s3("PUT", "/pages")
-    for number in range(paging.MOST_ENTRIES + 1):
+    for number in range(paging.MAX_ENTRIES + 1):
         s3("PUT", f"/pages/{number}")
-    assert len(s3("GET", "/pages").texts("}Key")) == paging.MOST_ENTRIES
+    assert len(s3("GET", "/pages").texts("}Key")) == paging.MAX_ENTRIES
     for number in range(listing.ROWS):
         (tmp_path / f"entry-{number:04}").touch()
     status, page = gateway.ask(gateway.head(target=f"/ipfs/{node.json('store', str(tmp_path))[0]['cid']}/"))
     assert status == 200 and b"entry-0999" in page and b"page=2" not in page
     with Client(str(node.control)) as client:
-        for number in range(MOST_PINS):
+        for number in range(MAX_PINS):
             client.store(io.BytesIO(b"x"), name=f"pin-{number}")
-    assert len(json.loads(gateway.ask(gateway.head(target=f"/api/v1/pins?limit={MOST_PINS}"))[1])["pins"]) == MOST_PINS
+    assert len(json.loads(gateway.ask(gateway.head(target=f"/api/v1/pins?limit={MAX_PINS}"))[1])["pins"]) == MAX_PINS
 
 
 @pytest.mark.slow
 def test_nested_directories_from_a_browser(gateway: Port) -> None:
-    path, packed = "d/" * (folders.MOST_DEPTH - 1) + "file", io.BytesIO()
+    path, packed = "d/" * (tar_upload.MAX_DEPTH - 1) + "file", io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as tar:
         tar.addfile(tarfile.TarInfo(path))
     stored = send(gateway.number, "POST", "/dashboard/folder?name=deep", packed.getvalue(), gateway.fields)
@@ -210,7 +212,7 @@ def pause(sock: socket.socket, limit_s: float) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_pauses(node: Node, s3: Door, gateway: Port) -> None:
+def test_pauses(node: Node, s3: S3Client, gateway: Port) -> None:
     large = DATA * 100
     assert s3("PUT", "/public/large", large, headers={"x-amz-acl": "public-read"}).status == 200
     assert send(gateway.number, "PUT", "/api/v1/files/large", large, gateway.fields).status == 201
@@ -228,9 +230,9 @@ def test_pauses(node: Node, s3: Door, gateway: Port) -> None:
         put = port.head("Content-Length: 2", target=f"{folder}/slow").replace(b"GET", b"PUT", 1)
         cases += [
             (port, b"", server.IDLE_S, port.head(), DATA),
-            (port, port.head()[:9], incoming.HEAD_S, port.head()[9:], DATA),
-            (port, put + b"a", incoming.BODY_S, b"b", None),
-            (port, port.head(target=f"{folder}/large"), pouring.STALL_S, b"", large),
+            (port, port.head()[:9], parser.HEAD_S, port.head()[9:], DATA),
+            (port, put + b"a", parser.BODY_S, b"b", None),
+            (port, port.head(target=f"{folder}/large"), streaming.STALL_S, b"", large),
         ]
     with ThreadPoolExecutor(len(cases)) as threads:
         list(threads.map(lambda case: paused(*case), cases))

@@ -13,28 +13,31 @@ from pathlib import Path
 
 import pytest
 
-from kit.attacks import Target
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.attacks import Target
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.config.options import ROWS
-from p2pfs.core import batches, car, dag, dagpb, documents, hamt, ledger, member, pins, restore, unixfs, wire
-from p2pfs.core.cid import CID, DAG_CBOR
-from p2pfs.core.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
-from p2pfs.core.hlc import stamp_of
-from p2pfs.core.layout import Block
-from p2pfs.net import doorman, tls
+from p2pfs.core.ipld import car, dag, dag_codecs, dagpb, hamt, unixfs
+from p2pfs.core.ipld.balanced import Block
+from p2pfs.core.ipld.cid import CID, DAG_CBOR
+from p2pfs.core.ipld.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
+from p2pfs.core.meta import ledger, pins, restore
+from p2pfs.core.meta.hlc import stamp_of
+from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.swim import member
+from p2pfs.net import connection_limits, tls
 from p2pfs.net.connection import split_address
 from p2pfs.net.server import CONTROL_SLOTS
 from p2pfs.net.stream import Limits
+from p2pfs.node.handlers import store, store_records
+from p2pfs.node.handlers.peer_requests import HAVE_MOST
 from p2pfs.node.members import invitations
-from p2pfs.node.verbs import incoming, storing
-from p2pfs.node.verbs.for_members import HAVE_MOST
 from p2pfs.tree import MAX_TREE_DEPTH
 from tests.cluster import buckets
 from tests.cluster.gateway import folder, pack
 from tests.cluster.test_limits import message
 from tests.unit.core import dags
-from tests.unit.core.test_documents import block
+from tests.unit.core.ipld.test_dag_codecs import block
 
 pytestmark = pytest.mark.slow
 
@@ -85,22 +88,22 @@ def are_open(socks: Sequence[socket.socket], seconds: float = 0.0) -> bool:
 def test_strangers_and_a_late_handshake(node: Node, tmp_path: Path) -> None:
     target = identity(node, tmp_path / "member")
     with contextlib.ExitStack() as stack:
-        socks = [stack.enter_context(plain(node, 2 + number // doorman.STRANGERS_PER_HOST))
-                 for number in range(doorman.STRANGERS)]
+        socks = [stack.enter_context(plain(node, 2 + number // connection_limits.STRANGERS_PER_HOST))
+                 for number in range(connection_limits.STRANGERS)]
         assert are_open(socks, 0.7 * Limits().handshake_s)
         hello(socks[0], target).close()
 
 
 def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) -> None:
     """Each address begins as many connections as it may at once, and the rest as the rate allows."""
-    targets = [identity(node, tmp_path / str(number)) for number in range(SEATS // doorman.CONNECTIONS_PER_MEMBER + 1)]
-    share = SEATS // doorman.SHARE_OF_ADDRESS
+    targets = [identity(node, tmp_path / str(number)) for number in range(SEATS // connection_limits.CONNECTIONS_PER_MEMBER + 1)]
+    share = SEATS // connection_limits.SHARE_OF_ADDRESS
     with contextlib.ExitStack() as stack:
         socks: list[socket.socket] = []
-        for number in range(SEATS - doorman.SEATS_A_MEMBER):  # less those kept for the one known member
-            if number % share >= doorman.HANDSHAKES_AT_ONCE:
-                assert are_open(socks, 1 / doorman.HANDSHAKES_PER_S)
-            target = targets[number // doorman.CONNECTIONS_PER_MEMBER]
+        for number in range(SEATS - connection_limits.SEATS_A_MEMBER):  # less those kept for the one known member
+            if number % share >= connection_limits.HANDSHAKES_AT_ONCE:
+                assert are_open(socks, 1 / connection_limits.HANDSHAKES_PER_S)
+            target = targets[number // connection_limits.CONNECTIONS_PER_MEMBER]
             socks.append(stack.enter_context(hello(plain(node, 2 + number // share), target)))
         assert are_open(socks)
 
@@ -113,7 +116,7 @@ def test_connections_to_the_control_socket(node: Node) -> None:
         for sock in socks:
             sock.connect(str(node.control))
             sock.settimeout(30)
-            sock.sendall(message("READS", batches.pack_cids([LEAF.cid])))
+            sock.sendall(message("READS", block_batch.pack_cids([LEAF.cid])))
             assert sock.recv(100).startswith(b"OK")
         assert are_open(socks)
 
@@ -121,15 +124,15 @@ def test_connections_to_the_control_socket(node: Node) -> None:
 # --- requests, members, catalog and ledger -------------------------------------------------------------
 
 def test_batches(node: Node, tmp_path: Path) -> None:
-    blocks = [dags.raw(b"%d" % number) for number in range(max(HAVE_MOST, batches.MOST_TOKENS))]
-    cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: batches.MOST]]
+    blocks = [dags.raw(b"%d" % number) for number in range(max(HAVE_MOST, block_batch.MAX_TOKENS))]
+    cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: block_batch.MOST]]
     with contextlib.closing(identity(node, tmp_path / "member").connect()) as connection:
-        connection.request("PUTS", body=batches.pack(batch))
-        assert connection.request("GETS", body=batches.pack_cids(cids[: batches.MOST])) == batches.pack(batch)
-        assert connection.request("HAVE", "check", body=batches.pack_cids(cids[:HAVE_MOST]))
-        connection.request("DISCARD", body=batches.pack_tokens((cid, 1) for cid in cids[-batches.MOST_TOKENS :]))
+        connection.request("PUTS", body=block_batch.pack(batch))
+        assert connection.request("GETS", body=block_batch.pack_cids(cids[: block_batch.MOST])) == block_batch.pack(batch)
+        assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:HAVE_MOST]))
+        connection.request("DISCARD", body=block_batch.pack_tokens((cid, 1) for cid in cids[-block_batch.MAX_TOKENS :]))
     with buckets.Gateway(str(node.control)) as gateway:
-        assert gateway.small(cids[: batches.MOST]) == dict(batch)
+        assert gateway.small(cids[: block_batch.MOST]) == dict(batch)
 
 
 def test_the_row_of_a_member_and_the_copies_of_its_pin(node: Node, client: Client, tmp_path: Path) -> None:
@@ -148,20 +151,20 @@ def test_the_row_of_a_member_and_the_copies_of_its_pin(node: Node, client: Clien
 
 
 def test_copies_that_a_user_asks_for(client: Client) -> None:
-    stored = client.store(io.BytesIO(b"x"), replicas=storing.MAX_REPLICAS)
+    stored = client.store(io.BytesIO(b"x"), replicas=store.MAX_REPLICAS)
     assert b"".join(client.read(stored.cid)) == b"x"
 
 
 def test_invitations(client: Client) -> None:
-    tokens = {client.invite(lasts_s=invitations.MOST_S) for _ in range(invitations.MOST_OPEN)}
-    assert len(tokens) == invitations.MOST_OPEN
+    tokens = {client.invite(lasts_s=invitations.MAX_S) for _ in range(invitations.MAX_OPEN)}
+    assert len(tokens) == invitations.MAX_OPEN
 
 
 def test_rows_of_a_change_and_of_a_load(node: Node) -> None:
-    places = [ledger.Place("test", "bucket", str(number)) for number in range(ledger.MAX_ROWS)]
+    places = [ledger.RowKey("test", "bucket", str(number)) for number in range(ledger.MAX_ROWS)]
     buckets.change(node, *((place, "{}") for place in places))
     value = buckets.rows(node, "test", "bucket")[0]
-    rows = [value._replace(place=ledger.Place("test", "other", str(number))).to_wire()
+    rows = [value._replace(place=ledger.RowKey("test", "other", str(number))).to_wire()
             for number in range(restore.MAX_LOAD_ROWS)]
     with buckets.Gateway(str(node.control)) as gateway:
         body = json.dumps({"rows": rows, "displaced": f"{restore.DISPLACED}01234567"}).encode()
@@ -194,7 +197,7 @@ def test_the_header_of_a_car() -> None:
 
 
 def test_documents_and_shards(node: Node, client: Client, tmp_path: Path) -> None:
-    nested = block(DAG_CBOR, b"\x81" * documents.MAX_DEPTH + b"\x00")
+    nested = block(DAG_CBOR, b"\x81" * dag_codecs.MAX_DEPTH + b"\x00")
     assert b"".join(client.read(imported(node, tmp_path / "in.car", nested))) == nested.data
     shape = hamt.Shape(10, 3, 6)
     prefix = hamt.prefix_at(hamt.name_hash(b"name"), 0, shape)
@@ -215,7 +218,7 @@ def test_nested_directories(node: Node, client: Client, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as sock, sock.makefile("rb") as answer:
         sock.connect(str(node.control))
         sock.settimeout(60)
-        sock.sendall(message("STORE", b"{}") + b"DIR d\r\n" * incoming.MAX_DEPTH + b"END\r\n" * incoming.MAX_DEPTH)
+        sock.sendall(message("STORE", b"{}") + b"DIR d\r\n" * store_records.MAX_DEPTH + b"END\r\n" * store_records.MAX_DEPTH)
         assert b"OK " in next(line for line in answer if b"OK " in line or b"ERR " in line)
     wait_until(lambda: node.cli("status", check=False).returncode == 0, 60, "all roots can be read")
 

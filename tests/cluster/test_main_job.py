@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import CLI, Cluster, Node, wait_until
-from kit.demo import is_same_tree
+from devtools.demo import is_same_tree
+from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs import CID, Client
-from p2pfs.core.profile import CHUNKERS
+from p2pfs.core.ipld.profile import CHUNKERS
 
 MIB = 1024 * 1024
 

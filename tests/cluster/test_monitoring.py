@@ -16,9 +16,9 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families as families
 
-from kit.cluster import ROOT, Cluster, wait_until
+from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client, metrics
-from p2pfs.doors import tallies
+from p2pfs.gateway.http import metrics as http_metrics
 
 RULES = ROOT / "conf" / "prometheus-rules.yml"
 DASHBOARD = ROOT / "conf" / "grafana-dashboard.json"
@@ -66,9 +66,9 @@ def fires(expr: str, samples: Samples) -> bool:
 
 def test_rules_and_dashboard_ask_for_what_there_is(cluster: Cluster) -> None:
     there = {name for name, _ in scrape(cluster)} | {"up"}
-    there |= {sample.name for family in families(tallies.render().decode()) for sample in family.samples}
+    there |= {sample.name for family in families(http_metrics.render().decode()) for sample in family.samples}
     there |= {f"{row.name}{end}" for row in metrics.table() for end in ("", "_total") if row.labels}
-    there |= {f"{family._name}{end}" for family in (tallies.REQUESTS, tallies.SECONDS, tallies.SENT)
+    there |= {f"{family._name}{end}" for family in (http_metrics.REQUESTS, http_metrics.SECONDS, http_metrics.SENT)
               for end in ("_total", "_bucket")}
     asked = {name for expr in expressions() for name in re.findall(METRIC, expr)}
     assert len(asked) > 30 and asked <= there

@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster
+from devtools.harness.cluster import Cluster
 from p2pfs import Client, errors
-from p2pfs.core.profile import profile
-from p2pfs.doors.node import Node
-from p2pfs.doors.s3.rows import Bucket
-from p2pfs.doors.s3.shelves import Shelves
+from p2pfs.core.ipld.profile import profile
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.rows import Bucket
 from p2pfs.identify import identify
 
 
 @pytest.fixture(scope="module")
 def bucket(cluster: Cluster) -> str:
     """As an S3 client makes one."""
-    with Node(str(cluster[0].control)) as node:
-        Shelves(node).make(Bucket("photos", 0, 1))
+    with NodeClient(str(cluster[0].control)) as node:
+        Backend(node).make(Bucket("photos", 0, 1))
     return "photos"
 
 

@@ -20,8 +20,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from kit.cluster import Node, free_port, wait_until
-from kit.s3 import ACCESS, SECRET, Answer
+from devtools.harness.cluster import Node, free_port, wait_until
+from devtools.harness.s3 import ACCESS, SECRET, Answer
 from tests.cluster.buckets import boto, serving
 
 CONF = Path(__file__).parents[2] / "conf"

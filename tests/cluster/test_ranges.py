@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Mapping
 
 import pytest
 
-from kit.cluster import Node, free_port
-from kit.s3 import Answer, Door, send
+from devtools.harness.cluster import Node, free_port
+from devtools.harness.s3 import Answer, S3Client, send
 from tests.cluster.buckets import serving
 
 DATA = b"0123456789"
@@ -22,8 +22,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 @pytest.fixture(scope="module")
-def s3(node: Node) -> Door:
-    s3 = Door([int(node.options["s3.listen"].rpartition(":")[2])])
+def s3(node: Node) -> S3Client:
+    s3 = S3Client([int(node.options["s3.listen"].rpartition(":")[2])])
     s3("PUT", "/bucket")
     for name, data in (("ten", DATA), ("empty", b"")):
         assert s3("PUT", f"/bucket/{name}", data, headers={"Cache-Control": "max-age=5"}).status == 200
@@ -38,7 +38,7 @@ def api(node: Node) -> Callable[..., Answer]:
 
 
 @pytest.fixture(scope="module", params=["s3", "ipfs", "api"])
-def get(request: pytest.FixtureRequest, s3: Door, api: Callable[..., Answer]) -> Get:
+def get(request: pytest.FixtureRequest, s3: S3Client, api: Callable[..., Answer]) -> Get:
     if request.param == "s3":
         return lambda name, headers: s3("GET", f"/bucket/{name}", headers=headers)
     cids = {name: json.loads(api("PUT", f"/api/v1/files/{name}", data).body)["cid"]
@@ -74,7 +74,7 @@ def test_preconditions(get: Get) -> None:
     assert same.headers["Cache-Control"] == whole.headers["Cache-Control"]
 
 
-def test_part_numbers(s3: Door) -> None:
+def test_part_numbers(s3: S3Client) -> None:
     def outcome(number: str, **headers: str) -> tuple[int, str]:
         return s3("GET", "/bucket/ten", query={"partNumber": number}, headers=headers).outcome
 
@@ -84,7 +84,7 @@ def test_part_numbers(s3: Door) -> None:
         assert outcome(number) == (400, "InvalidArgument")
 
 
-def test_a_write_whose_precondition_fails_changes_nothing(s3: Door, api: Callable[..., Answer]) -> None:
+def test_a_write_whose_precondition_fails_changes_nothing(s3: S3Client, api: Callable[..., Answer]) -> None:
     weak = f"W/{s3('HEAD', '/bucket/ten').headers['ETag']}"
     assert s3("PUT", "/bucket/ten", b"new", headers={"If-None-Match": weak}).status == 412
     path = "/api/v1/files/kept"

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kit.cluster import CLI, ROOT, Cluster, Node
+from devtools.harness.cluster import CLI, ROOT, Cluster, Node
 from p2pfs import errors
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kit import s3
-from kit.cluster import Cluster
-from kit.s3 import Door
+from devtools.harness import s3
+from devtools.harness.cluster import Cluster
+from devtools.harness.s3 import S3Client
 
 MIB = 1024 * 1024
 
@@ -31,21 +31,21 @@ def ports(served: tuple[Cluster, list[int]]) -> list[int]:
 
 
 @pytest.fixture(scope="module")
-def door(ports: list[int]) -> Door:
-    door = Door(ports)
+def door(ports: list[int]) -> S3Client:
+    door = S3Client(ports)
     assert door("PUT", "/b").outcome == (400, "InvalidBucketName")
     assert door("PUT", "/shelf").status == 200
     assert door("PUT", "/shelf").outcome == (409, "BucketAlreadyOwnedByYou")
     return door
 
 
-def listed(door: Door, **query: str) -> tuple[list[str], list[str]]:
+def listed(door: S3Client, **query: str) -> tuple[list[str], list[str]]:
     """Keys and common prefixes."""
     answer = door("GET", "/shelf", query={"list-type": "2", **query})
     return answer.texts("Key"), answer.texts("Prefix")[1:]
 
 
-def test_main_job(door: Door) -> None:
+def test_main_job(door: S3Client) -> None:
     content = random.Random(0).randbytes(MIB + 12345)
     headers = {"Content-Type": "text/x", "x-amz-meta-Under_Score": "1"}
     put = door("PUT", "/shelf/a b/ü+%.bin", content, headers=headers)
@@ -62,13 +62,13 @@ def test_main_job(door: Door) -> None:
     assert door("GET", "/nowhere/a").outcome == (404, "NoSuchBucket")
 
 
-def test_what_was_written_is_read_anywhere(door: Door) -> None:
+def test_what_was_written_is_read_anywhere(door: S3Client) -> None:
     for number in range(6):
         door("PUT", "/shelf/same", str(number).encode())
         assert door("GET", "/shelf/same").body == str(number).encode()
 
 
-def test_listing(door: Door) -> None:
+def test_listing(door: S3Client) -> None:
     keys = ["l/a", "l/b/1", "l/b/2", "l/c"]
     for key in keys:
         door("PUT", f"/shelf/{key}", b"x")
@@ -81,7 +81,7 @@ def test_listing(door: Door) -> None:
     assert listed(door, prefix="l/") == ([], [])
 
 
-def test_long_keys_and_much_metadata_fit_into_messages(door: Door) -> None:
+def test_long_keys_and_much_metadata_fit_into_messages(door: S3Client) -> None:
     """A letter beyond ASCII takes six bytes in JSON: these rows are more than a message holds."""
     assert door("PUT", "/wordy").status == 200
     keys = [f"{number:03}{'я' * 500}" for number in range(150)]
@@ -94,7 +94,7 @@ def test_long_keys_and_much_metadata_fit_into_messages(door: Door) -> None:
         assert answer.texts("}Key") == keys
 
 
-def test_conditions_have_one_winner(door: Door) -> None:
+def test_conditions_have_one_winner(door: S3Client) -> None:
     new = {"If-None-Match": "*"}
     with ThreadPoolExecutor(6) as threads:
         answers = list(threads.map(lambda number: door("PUT", "/shelf/race", b"%d" % number, headers=new), range(6)))
@@ -111,14 +111,14 @@ def test_conditions_have_one_winner(door: Door) -> None:
     assert door("GET", "/shelf/race", headers=known).status == 304
 
 
-def complete(door: Door, path: str, upload: dict[str, str], parts: Sequence[tuple[int, str]]) -> s3.Answer:
+def complete(door: S3Client, path: str, upload: dict[str, str], parts: Sequence[tuple[int, str]]) -> s3.Answer:
     """Make one object of parts: number and ETag."""
     named = "".join(f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>" for number, etag in parts)
     body = f"<CompleteMultipartUpload>{named}</CompleteMultipartUpload>".encode()
     return door("POST", path, body, upload)
 
 
-def test_parts_in_any_order(door: Door) -> None:
+def test_parts_in_any_order(door: S3Client) -> None:
     parts = [random.Random(number).randbytes(size) for number, size in enumerate((5 * MIB, 5 * MIB + 1, 1234))]
     upload = {"uploadId": door("POST", "/shelf/parts", query={"uploads": ""}).texts("UploadId")[0]}
     etags = {}
@@ -140,7 +140,7 @@ def test_parts_in_any_order(door: Door) -> None:
     assert door("DELETE", "/shelf/parts", query=upload).outcome == (404, "NoSuchUpload")
 
 
-def test_uploads_go_with_their_bucket(door: Door) -> None:
+def test_uploads_go_with_their_bucket(door: S3Client) -> None:
     assert door("PUT", "/reborn").status == 200
     (upload,) = door("POST", "/reborn/a", query={"uploads": ""}).texts("UploadId")
     assert door("PUT", "/reborn/a", b"part", {"uploadId": upload, "partNumber": "1"}).status == 200
@@ -151,7 +151,7 @@ def test_uploads_go_with_their_bucket(door: Door) -> None:
     assert door("DELETE", "/reborn").status == 204
 
 
-def test_an_upload_becomes_what_the_client_knows_or_nothing(door: Door) -> None:
+def test_an_upload_becomes_what_the_client_knows_or_nothing(door: S3Client) -> None:
     upload = {"uploadId": door("POST", "/shelf/known", query={"uploads": ""}).texts("UploadId")[0]}
     other = door("POST", "/shelf/known", query={"uploads": ""}).texts("UploadId")[0]
     assert {*door("GET", "/shelf", query={"uploads": ""}).texts("UploadId")} >= {upload["uploadId"], other}
@@ -172,7 +172,7 @@ def test_an_upload_becomes_what_the_client_knows_or_nothing(door: Door) -> None:
     assert door("GET", "/shelf/known", query={"attributes": ""}, headers=parts).texts("ChecksumSHA256") == [digest]
 
 
-def test_versions(door: Door) -> None:
+def test_versions(door: S3Client) -> None:
     door("PUT", "/versions")
     door("PUT", "/versions/k", b"0")
     status = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -198,7 +198,7 @@ def test_versions(door: Door) -> None:
     assert door("DELETE", "/versions").status == 204
 
 
-def test_a_quota_holds_for_all_doors(served: tuple[Cluster, list[int]], door: Door, tmp_path: Path) -> None:
+def test_a_quota_holds_for_all_doors(served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path) -> None:
     node = served[0][0]
     assert door("PUT", "/narrow").status == 200
     assert node.json("s3", "quota", "narrow", "1MiB") == [{"name": "narrow", "bytes": 0, "quota": MIB}]
@@ -212,7 +212,7 @@ def test_a_quota_holds_for_all_doors(served: tuple[Cluster, list[int]], door: Do
     assert door("PUT", "/narrow/large", b"x" * 2 * MIB).status == 200
 
 
-def test_locked_versions_stay(served: tuple[Cluster, list[int]], door: Door) -> None:
+def test_locked_versions_stay(served: tuple[Cluster, list[int]], door: S3Client) -> None:
     assert door("PUT", "/vault", headers={"x-amz-bucket-object-lock-enabled": "true"}).status == 200
     suspended = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>"
     assert door("PUT", "/vault", suspended, {"versioning": ""}).outcome == (409, "InvalidBucketState")
@@ -234,7 +234,7 @@ def test_locked_versions_stay(served: tuple[Cluster, list[int]], door: Door) -> 
     assert door("PUT", "/shelf/locked", b"x", headers=locked).outcome == (400, "InvalidRequest")
 
 
-def test_a_key_that_the_client_sends_encrypts(served: tuple[Cluster, list[int]], door: Door, tmp_path: Path) -> None:
+def test_a_key_that_the_client_sends_encrypts(served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path) -> None:
     def key(byte: bytes, names: str = "x-amz-server-side-encryption-customer-") -> dict[str, str]:
         said = {"key": byte * 32, "key-md5": hashlib.md5(byte * 32).digest()}
         return {f"{names}algorithm": "AES256",
@@ -260,7 +260,7 @@ def test_a_key_that_the_client_sends_encrypts(served: tuple[Cluster, list[int]],
     assert door("GET", "/shelf/plain", headers=ours).outcome == (400, "InvalidArgument")
 
 
-def test_copy(door: Door) -> None:
+def test_copy(door: S3Client) -> None:
     door("PUT", "/shelf/from here", b"hello", headers={"x-amz-meta-a": "1"})
     where = {"x-amz-copy-source": "/shelf/from%20here"}
     assert door("PUT", "/shelf/to", headers=where).texts("ETag") == [f'"{hashlib.md5(b"hello").hexdigest()}"']
@@ -268,7 +268,7 @@ def test_copy(door: Door) -> None:
     assert (got.body, got.headers["x-amz-meta-a"]) == (b"hello", "1")
 
 
-def test_pages_of_other_sites(ports: list[int], door: Door) -> None:
+def test_pages_of_other_sites(ports: list[int], door: S3Client) -> None:
     asked = {"Origin": "https://a.example", "Access-Control-Request-Method": "PUT"}
     assert door("PUT", "/web").status == 200
     assert s3.send(ports[0], "OPTIONS", "/web/k", headers=asked).outcome == (403, "AccessForbidden")
@@ -285,7 +285,7 @@ def test_pages_of_other_sites(ports: list[int], door: Door) -> None:
     assert "Access-Control-Allow-Origin" not in door("GET", "/web/k", headers={"Origin": "https://a.example"}).headers
 
 
-def test_signed_urls(ports: list[int], door: Door) -> None:
+def test_signed_urls(ports: list[int], door: S3Client) -> None:
     port, target = door.signed_url("PUT", "/shelf/by url")
     assert s3.send(port, "PUT", target, b"content").status == 200
     port, target = door.signed_url("GET", "/shelf/by url")
@@ -294,10 +294,10 @@ def test_signed_urls(ports: list[int], door: Door) -> None:
     assert s3.send(port, "GET", target.replace("url", "uri")).outcome == (403, "SignatureDoesNotMatch")
 
 
-def test_a_key_for_one_bucket(served: tuple[Cluster, list[int]], door: Door) -> None:
+def test_a_key_for_one_bucket(served: tuple[Cluster, list[int]], door: S3Client) -> None:
     assert door("PUT", "/mine").status == 200
     s3.make_key(served[0][0].control, "one", "store", "mine")
-    one = Door(served[1], access="one")
+    one = S3Client(served[1], access="one")
     assert one("PUT", "/mine/k", b"x").status == 200
     assert one("GET", "/").texts("}Name") == ["mine"]
     assert one("GET", "/shelf").outcome == one("PUT", "/other").outcome == (403, "AccessDenied")
@@ -305,8 +305,8 @@ def test_a_key_for_one_bucket(served: tuple[Cluster, list[int]], door: Door) -> 
     assert one("PUT", "/mine/copy", headers=source).outcome == (403, "AccessDenied")
 
 
-def test_who_may_not(ports: list[int], door: Door) -> None:
-    assert Door(ports, "another")("GET", "/").outcome == (403, "SignatureDoesNotMatch")
+def test_who_may_not(ports: list[int], door: S3Client) -> None:
+    assert S3Client(ports, "another")("GET", "/").outcome == (403, "SignatureDoesNotMatch")
     assert s3.send(ports[0], "GET", "/shelf").outcome == (403, "AccessDenied")
     late = door("GET", "/", headers={"x-amz-date": "20200102T030405Z"})
     assert late.outcome == (403, "RequestTimeTooSkewed")
@@ -316,20 +316,20 @@ def test_who_may_not(ports: list[int], door: Door) -> None:
     ("Content-MD5", "BadDigest"), ("x-amz-checksum-crc32", "BadDigest"),
     ("x-amz-content-sha256", "XAmzContentSHA256Mismatch"),
 ])
-def test_wrong_digests(door: Door, header: str, code: str) -> None:
+def test_wrong_digests(door: S3Client, header: str, code: str) -> None:
     digests = {"Content-MD5": hashlib.md5(b"x").digest(), "x-amz-checksum-crc32": b"1234"}
     said = base64.b64encode(digests[header]).decode() if header in digests else hashlib.sha256(b"x").hexdigest()
     assert door("PUT", "/shelf/bad", b"content", headers={header: said}).outcome == (400, code)
     assert door("HEAD", "/shelf/bad").status == 404
 
 
-def test_what_is_open_to_everybody(served: tuple[Cluster, list[int]], door: Door) -> None:
+def test_what_is_open_to_everybody(served: tuple[Cluster, list[int]], door: S3Client) -> None:
     def anybody(method: str, target: str, body: bytes = b"") -> tuple[int, str]:
         return s3.send(served[1][0], method, target, body).outcome
 
     is_open = {"x-amz-acl": "public-read"}
     s3.make_key(served[0][0].control, "storing", "store")
-    storing = Door(served[1], access="storing")
+    storing = S3Client(served[1], access="storing")
     assert door("PUT", "/open").status == door("PUT", "/open/closed", b"x").status == 200
     assert storing("PUT", "/open/k", b"x", headers=is_open).outcome == (403, "AccessDenied")
     assert door("PUT", "/open/k", b"x", headers=is_open).status == 200
@@ -348,7 +348,7 @@ def test_what_is_open_to_everybody(served: tuple[Cluster, list[int]], door: Door
     assert anybody("GET", "/open/k") == (403, "AccessDenied")
 
 
-def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: Door) -> None:
+def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: S3Client) -> None:
     def statement(effect: str, action: str, resource: str) -> dict[str, str]:
         return {"Effect": effect, "Principal": "*", "Action": f"s3:{action}", "Resource": f"arn:aws:s3:::{resource}"}
 
@@ -382,7 +382,7 @@ def test_a_policy_opens_and_closes(served: tuple[Cluster, list[int]], door: Door
     assert door("DELETE", "/ruled", query={"policy": ""}).status == 204, "who administers can always take it back"
 
 
-def test_versions_and_uploads_of_more_keys_than_one_question_brings(door: Door) -> None:
+def test_versions_and_uploads_of_more_keys_than_one_question_brings(door: S3Client) -> None:
     door("PUT", "/crowded")
     status = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     assert door("PUT", "/crowded", status, {"versioning": ""}).status == 200

@@ -12,11 +12,11 @@ from urllib.parse import urlencode
 
 import pytest
 
-from kit import s3
-from kit.cluster import free_port
-from kit.s3 import Answer, Door
+from devtools.harness import s3
+from devtools.harness.cluster import free_port
+from devtools.harness.s3 import Answer, S3Client
 from p2pfs.client import Client
-from p2pfs.core.ledger import Place
+from p2pfs.core.meta.ledger import RowKey
 from tests.cluster import buckets
 
 DENIED = (403, "AccessDenied")
@@ -38,11 +38,11 @@ class Server:
     def __init__(self, node: Any) -> None:
         self.node = node
         self.port, self.http_port = (int(node.options[f"{it}.listen"].split(":")[1]) for it in ("s3", "gateway"))
-        self.admin, self.store, self.reader = Door([self.port]), self.key("store"), self.key("read")
+        self.admin, self.store, self.reader = S3Client([self.port]), self.key("store"), self.key("read")
 
-    def key(self, role: str, bucket: str = "") -> Door:
+    def key(self, role: str, bucket: str = "") -> S3Client:
         s3.make_key(self.node.control, role + bucket, role, bucket)
-        return Door([self.port], access=role + bucket)
+        return S3Client([self.port], access=role + bucket)
 
     def anonymous(self, method: str, path: str, body: bytes = b"", query: Any = (), headers: Any = ()) -> Answer:
         return s3.send(self.port, method, f"{path}?{urlencode(query)}", body, dict(headers))
@@ -185,7 +185,7 @@ def test_deleting_a_bucket_does_not_shed_its_settings(server: Server) -> None:
     server.policy(path, allow("*", Resource="*"))
     assert {it("DELETE", path).outcome for it in (limited, server.store, server.anonymous)} == {DENIED}
     assert limited_admin("DELETE", path).status == 204
-    buckets.change(server.node, (Place("bucket", "", path[1:]), {"at": 1, "quota": 1000}))
+    buckets.change(server.node, (RowKey("bucket", "", path[1:]), {"at": 1, "quota": 1000}))
     assert {it("DELETE", path).outcome for it in (limited, limited_admin, server.store)} == {DENIED}
     assert server.admin("DELETE", path).status == 204
     assert server.store("PUT", path, headers=LOCKABLE).status == 200

@@ -23,9 +23,9 @@ from typing import Any
 
 import pytest
 
-from kit import s3
-from kit.cluster import free_port, wait_until
-from kit.s3 import ACCESS, SECRET
+from devtools.harness import s3
+from devtools.harness.cluster import free_port, wait_until
+from devtools.harness.s3 import ACCESS, SECRET
 from tests.cluster.s3_clients import HOME, MIB, SECONDS, Served, contents, write_tree
 
 PYPI = {

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from kit.differential.comparison import compare, recorded
-from kit.differential.known import AVOIDED, KNOWN
-from kit.differential.transcripts import Step
+from devtools.differential.comparison import compare, recorded
+from devtools.differential.known import AVOIDED, KNOWN
+from devtools.differential.transcripts import Step
 from tests.cluster.buckets import serving
 
 RECORDED = recorded()

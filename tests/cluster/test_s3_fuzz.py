@@ -12,8 +12,8 @@ from xml.sax.saxutils import escape
 
 import pytest
 
-from kit.s3 import Answer, Door, post_form, send
-from p2pfs.doors.s3.operations import BUCKET, OBJECT, OPERATIONS, Operation
+from devtools.harness.s3 import Answer, S3Client, post_form, send
+from p2pfs.gateway.s3.operations import BUCKET, OBJECT, OPERATIONS, Operation
 from tests.cluster import buckets
 
 ODD = [
@@ -57,7 +57,7 @@ class Requests:
     """Draws the inputs of operations from the table, with mostly valid values so that handlers are reached."""
 
     def __init__(self, port: int, seed: int) -> None:
-        self._port, self._door, self._random = port, Door([port]), random.Random(seed)
+        self._port, self._door, self._random = port, S3Client([port]), random.Random(seed)
         self._upload = ""
 
     def send(self, operation: Operation) -> tuple[str, Answer]:

@@ -11,10 +11,10 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 import pytest
 from botocore.exceptions import ClientError
 
-from kit.cluster import Node
-from kit.s3 import Answer, Door, post_form, send
-from p2pfs.core.ledger import Place
-from p2pfs.doors.s3 import routing, signing
+from devtools.harness.cluster import Node
+from devtools.harness.s3 import Answer, S3Client, post_form, send
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.s3 import routing, signing
 from tests.cluster import buckets
 
 UNTIL = "2100-01-01T00:00:00.000Z"
@@ -39,8 +39,8 @@ def port(node: Node) -> int:
 
 
 @pytest.fixture(scope="module")
-def door(port: int) -> Door:
-    return Door([port])
+def door(port: int) -> S3Client:
+    return S3Client([port])
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +48,7 @@ def s3(node: Node) -> Any:
     return buckets.boto(node)
 
 
-def presigned(door: Door, method: str, path: str, query: dict[str, str], body: bytes = b"") -> Answer:
+def presigned(door: S3Client, method: str, path: str, query: dict[str, str], body: bytes = b"") -> Answer:
     port, target = door.signed_url(method, path, query=query)
     return send(port, method, target, body)
 
@@ -65,7 +65,7 @@ def url_v2(s3: Any, operation: str, **arguments: Any) -> str:
 
 
 @pytest.mark.parametrize("way", ["header", "query", "version-2", "form"])
-def test_inputs_are_kept_whichever_way_they_come(way: str, door: Door, s3: Any, port: int) -> None:
+def test_inputs_are_kept_whichever_way_they_come(way: str, door: S3Client, s3: Any, port: int) -> None:
     s3.put_bucket_acl(Bucket="photos", ACL="authenticated-read")
     path = f"/photos/{way}"
     if way == "header":
@@ -86,13 +86,13 @@ def test_inputs_are_kept_whichever_way_they_come(way: str, door: Door, s3: Any, 
     assert door("GET", path, query={"tagging": ""}).texts("Value") == ["b"]
 
 
-def test_a_presigned_copy_copies(door: Door) -> None:
+def test_a_presigned_copy_copies(door: S3Client) -> None:
     door("PUT", "/photos/source", b"content")
     assert presigned(door, "PUT", "/photos/copy", {"x-amz-copy-source": "photos/source"}).status == 200
     assert door("GET", "/photos/copy").body == b"content"
 
 
-def test_a_real_checksum_in_a_url_is_verified(door: Door) -> None:
+def test_a_real_checksum_in_a_url_is_verified(door: S3Client) -> None:
     query = JAVASCRIPT | {"x-amz-checksum-crc32": "/sUwqQ=="}
     assert presigned(door, "PUT", "/photos/sum", query, b"other").outcome == (400, "BadDigest")
     assert presigned(door, "PUT", "/photos/sum", query, b"content").status == 200
@@ -110,13 +110,13 @@ def test_a_real_checksum_in_a_url_is_verified(door: Door) -> None:
     ("PUT", {"x-amz-meta-a": "1"}, {"x-amz-meta-a": "2"}, 400), ("PUT", {"x-amz-meta-a b": "1"}, {}, 400),
     ("PUT", {"content-type": "a\r\nb: c"}, {}, 400), ("GET", {"response-content-type": "a\rb"}, {}, 400),
 ])
-def test_a_refused_request_changes_nothing(door: Door, method: str, query: Any, headers: Any, status: int) -> None:
+def test_a_refused_request_changes_nothing(door: S3Client, method: str, query: Any, headers: Any, status: int) -> None:
     version = door("PUT", "/photos/kept", b"content").headers["x-amz-version-id"]
     assert door(method, "/photos/kept", b"other" * (method == "PUT"), query, headers).status == status
     assert door("HEAD", "/photos/kept").headers["x-amz-version-id"] == version
 
 
-def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: Door) -> None:
+def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: S3Client) -> None:
     door("PUT", "/photos/logo", b"content")
     assert door("GET", "/photos/logo", query={"1735000000": "", "v": "2"}).body == b"content"
     assert door("GET", "/photos", query={"next-year": ""}).outcome == (501, "NotImplemented")
@@ -127,20 +127,20 @@ def test_a_read_ignores_parameters_of_pages_but_not_subresources(door: Door) -> 
     ("PUT", "/2024/report.pdf", {}, b"%PDF"), ("DELETE", "/photos", {"x-id": "DeleteObject"}, b""),
     ("GET", "/", {"list-type": "2"}, b""),
 ])
-def test_a_bucket_in_an_unknown_host_name(door: Door, method: str, path: str, query: Any, body: bytes) -> None:
+def test_a_bucket_in_an_unknown_host_name(door: S3Client, method: str, path: str, query: Any, body: bytes) -> None:
     answer = door(method, path, body, query, {"host": "photos.s3.example"})
     assert answer.status in (400, 404) and b"[s3] domains" in answer.body and b"path style" in answer.body
     assert door("GET", "/").texts("}Name") == ["photos"]
 
 
 @pytest.mark.parametrize("value", ["Łódź", "two\r\nlines", "a\0b"])
-def test_metadata_from_a_form_can_be_read(door: Door, s3: Any, port: int, value: str) -> None:
+def test_metadata_from_a_form_can_be_read(door: S3Client, s3: Any, port: int, value: str) -> None:
     answer = form(s3, port, "a b/ż?", {"x-amz-meta-n": value, "success_action_status": "201"})
     assert answer.texts("Location") == [answer.headers["Location"]] == [f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"]
     assert str(make_header(decode_header(door("HEAD", "/photos/a b/ż?").headers["x-amz-meta-n"]))) == value
 
 
-def test_a_form_is_refused_for_what_a_put_is_refused_for(door: Door, s3: Any, port: int) -> None:
+def test_a_form_is_refused_for_what_a_put_is_refused_for(door: S3Client, s3: Any, port: int) -> None:
     for fields, status in (
         ({"x-amz-write-offset-bytes": "1"}, 501), ({"x-amz-copy-source": "photos/source"}, 501),
         ({"if-none-match": "*"}, 501), ({"cache-control": "a\nb"}, 400), ({"redirect": "http://a/\r\nb: c"}, 400),
@@ -150,7 +150,7 @@ def test_a_form_is_refused_for_what_a_put_is_refused_for(door: Door, s3: Any, po
     assert door("HEAD", "/photos/refused").status == 404
 
 
-def test_a_signed_form_takes_no_inputs_from_outside_its_policy(door: Door, s3: Any, port: int) -> None:
+def test_a_signed_form_takes_no_inputs_from_outside_its_policy(door: S3Client, s3: Any, port: int) -> None:
     fields = s3.generate_presigned_post("photos", "outside")["fields"]
     for name, value in INPUTS.items():
         assert post_form(port, f"/photos?{urlencode({name: value})}", fields).outcome == (403, "AccessDenied"), name
@@ -166,31 +166,31 @@ def test_the_location_of_a_form_has_the_host_as_it_was_sent(s3: Any, port: int, 
     assert answer.headers["Location"] == f"http://{host}/photos/k"
 
 
-def test_a_write_that_lost_its_selector_is_not_taken_for_another(door: Door) -> None:
+def test_a_write_that_lost_its_selector_is_not_taken_for_another(door: S3Client) -> None:
     door("PUT", "/photos/kept", b"content")
     for method, name in (("PUT", "CopyObject"), ("PUT", "UploadPart"), ("DELETE", "AbortMultipartUpload")):
         assert door(method, "/photos/kept", query={"x-id": name}).outcome == (400, "InvalidArgument"), name
     assert door("GET", "/photos/kept").body == b"content"
 
 
-def test_a_link_may_have_parameters_that_are_named_like_subresources(door: Door) -> None:
+def test_a_link_may_have_parameters_that_are_named_like_subresources(door: S3Client) -> None:
     door("PUT", "/photos/linked", b"content")
     assert door("GET", "/photos/linked", query={"session": "abc", "part": "1", "location": "de"}).body == b"content"
     assert door("GET", "/photos/linked", query={"torrent": ""}).status == 501
 
 
-def test_any_file_name_can_be_offered(door: Door) -> None:
+def test_any_file_name_can_be_offered(door: S3Client) -> None:
     door("PUT", "/photos/named", b"content")
     wanted = 'attachment; filename="d\u2019été.pdf"'
     got = presigned(door, "GET", "/photos/named", {"response-content-disposition": wanted})
     assert got.headers["Content-Disposition"].encode("latin-1").decode() == wanted
 
 
-def test_what_an_older_version_stored_from_a_form_can_be_read(door: Door, node: Node) -> None:
+def test_what_an_older_version_stored_from_a_form_can_be_read(door: S3Client, node: Node) -> None:
     door("PUT", "/photos/old", b"content")
     row = next(it for it in buckets.rows(node, "object", "photos") if it.place.key == "old")
     stored = {"meta": {"n": "Łódź", "bad\nname": "x"}, "headers": {"Content-Disposition": "a\r\nX: ż"}}
-    buckets.change(node, (Place("object", "photos", "old"), json.loads(row.value) | stored))
+    buckets.change(node, (RowKey("object", "photos", "old"), json.loads(row.value) | stored))
     got = door("GET", "/photos/old")
     assert (got.body, got.headers["x-amz-missing-meta"], got.headers["X"]) == (b"content", "1", None)
 
@@ -211,7 +211,7 @@ def test_version_2_inputs_cannot_be_joined_to_remove_one(s3: Any, port: int) -> 
     assert send(port, "PUT", f"{path}?{urlencode(query, quote_via=quote)}").outcome == (403, "AccessDenied")
 
 
-def test_creating_ones_own_bucket_again(s3: Any, door: Door) -> None:
+def test_creating_ones_own_bucket_again(s3: Any, door: S3Client) -> None:
     s3.put_bucket_acl(Bucket="photos", ACL="private")
     s3.create_bucket(Bucket="photos")  # signed for us-east-1
     assert door("PUT", "/photos").outcome == (409, "BucketAlreadyOwnedByYou")

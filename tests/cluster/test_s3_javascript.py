@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kit import s3
+from devtools.harness import s3
 from tests.cluster.s3_clients import Served
 from tests.cluster.test_gateway_clients import install
 

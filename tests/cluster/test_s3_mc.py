@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kit import s3
+from devtools.harness import s3
 from tests.cluster.s3_clients import MIB, Served, contents, write_tree
 
 Mc = Callable[..., str]

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from kit import minio
-from kit.cluster import ROOT
-from kit.s3 import ACCESS, SECRET, Door
+from devtools.harness import minio
+from devtools.harness.cluster import ROOT
+from devtools.harness.s3 import ACCESS, SECRET, S3Client
 from tests.cluster.buckets import serving
 from tests.cluster.test_documents import clean_environment, fences
 
@@ -39,7 +39,7 @@ class Migration:
     """Both servers, and a shell that knows them by the manual's addresses."""
 
     def __init__(self, old_port: int, new_port: int) -> None:
-        self.old, self.new = Door([old_port]), Door([new_port])
+        self.old, self.new = S3Client([old_port]), S3Client([new_port])
         self._words = {"old:9000": f"127.0.0.1:{old_port}", "127.0.0.1:4881": f"127.0.0.1:{new_port}",
                        "=KEY": f"={ACCESS}", "=SECRET": f"={SECRET}"}
         self._environment = {name: value for name, value in clean_environment().items() if "AWS_" not in name} | {
@@ -58,7 +58,7 @@ class Migration:
         return done.stdout
 
 
-def everything(server: Door) -> dict[str, Any]:
+def everything(server: S3Client) -> dict[str, Any]:
     """The bucket as read without the script."""
     found = {}
     for key in server("GET", "/photos").texts("Key"):

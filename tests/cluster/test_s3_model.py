@@ -21,9 +21,9 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 from botocore.session import get_session
 
-from p2pfs.core.ledger import Change, Place
-from p2pfs.doors.node import Node
-from p2pfs.doors.s3.operations import OPERATIONS
+from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.operations import OPERATIONS
 from tests.cluster import buckets
 
 MODEL = get_session().get_service_model("s3")
@@ -143,7 +143,7 @@ def fill(value: Any, names: dict[str, str]) -> Any:
 class Walk:
     """Each case gets a copy of one bucket: a locked object in one part, a source, and an open upload."""
 
-    def __init__(self, s3: Any, node: Node) -> None:
+    def __init__(self, s3: Any, node: NodeClient) -> None:
         self._s3, self._node, self._numbers = s3, node, itertools.count(1)
         s3.create_bucket(Bucket="walk-0", ObjectLockEnabledForBucket=True)
         s3.put_object(Bucket="walk-0", Key="source", Body=b"content", Tagging="from=source", Metadata={"from": "it"})
@@ -159,9 +159,9 @@ class Walk:
         self._unused = ""
 
     def _rows(self, bucket: str) -> list[list[Any]]:
-        found = [it for it in self._node.rows(places=[Place("bucket", "", bucket)])["places"] if it]
+        found = [it for it in self._node.rows(places=[RowKey("bucket", "", bucket)])["places"] if it]
         for kind in ("object", "version", "upload", "part"):
-            found += self._node.rows(after=Place(kind, bucket, "", -(2**63)), is_old_enough=True)["rows"]
+            found += self._node.rows(after=RowKey(kind, bucket, "", -(2**63)), is_old_enough=True)["rows"]
         return found
 
     def _state(self, bucket: str) -> str:
@@ -174,7 +174,7 @@ class Walk:
             bucket = f"walk-{next(self._numbers)}"
         elif not self._unused:
             self._node.change(Change(tuple(
-                (Place(kind, bucket, key, version) if name else Place(kind, "", bucket), value)
+                (RowKey(kind, bucket, key, version) if name else RowKey(kind, "", bucket), value)
                 for kind, name, key, version, _, value in self._template
             )))
         call = getattr(self._s3, xform_name(operation))
@@ -195,7 +195,7 @@ class Walk:
 def walk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Walk]:
     config = {"parameter_validation": False, "inject_host_prefix": False, "retries": {"total_max_attempts": 1},
               "response_checksum_validation": "when_required"}
-    with buckets.serving(tmp_path_factory.mktemp("model")) as cluster, Node(str(cluster[0].control)) as node:
+    with buckets.serving(tmp_path_factory.mktemp("model")) as cluster, NodeClient(str(cluster[0].control)) as node:
         yield Walk(buckets.boto(cluster[0], **config), node)
 
 

@@ -13,9 +13,9 @@ from datetime import datetime
 import pytest
 from werkzeug.http import http_date
 
-from kit import s3
-from kit.cluster import Cluster
-from kit.s3 import Answer, Door
+from devtools.harness import s3
+from devtools.harness.cluster import Cluster
+from devtools.harness.s3 import Answer, S3Client
 
 BIG, SMALL = random.Random(1).randbytes(5 * 1024 * 1024), b"the end"
 CRC32, SHA256, TYPE, ALGORITHM = (f"x-amz-checksum-{it}" for it in ("crc32", "sha256", "type", "algorithm"))
@@ -44,8 +44,8 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Cluster, 
 
 
 @pytest.fixture(scope="module")
-def door(served: tuple[Cluster, list[int]]) -> Door:
-    door = Door(served[1])
+def door(served: tuple[Cluster, list[int]]) -> S3Client:
+    door = S3Client(served[1])
     assert door("PUT", "/parts").status == 200
     assert door("PUT", "/parts/small", SMALL).status == 200
     return door
@@ -54,7 +54,7 @@ def door(served: tuple[Cluster, list[int]]) -> Door:
 class Upload:
     """A multipart upload to the bucket `parts`."""
 
-    def __init__(self, door: Door, key: str, headers: Mapping[str, str] = {}) -> None:
+    def __init__(self, door: S3Client, key: str, headers: Mapping[str, str] = {}) -> None:
         self.door, self.path = door, f"/parts/{key}"
         self.query = {"uploadId": door("POST", self.path, b"", {"uploads": ""}, headers).texts("UploadId")[0]}
 
@@ -71,7 +71,7 @@ class Upload:
         return self.door("POST", self.path, body, self.query, headers)
 
 
-def test_a_composite_checksum_may_lack_its_number_of_parts(door: Door) -> None:
+def test_a_composite_checksum_may_lack_its_number_of_parts(door: S3Client) -> None:
     upload, right = Upload(door, "a b?é", {ALGORITHM: "CRC32"}), b64(crc(crc(SMALL)))
     assert upload.part(1, SMALL, {CRC32: b64(crc(SMALL))}).status == 200
     for headers in ({CRC32: WRONG}, {CRC32: f"{right}-2"}, {CRC32: right, TYPE: "FULL_OBJECT"},
@@ -87,7 +87,7 @@ def test_a_composite_checksum_may_lack_its_number_of_parts(door: Door) -> None:
 
 @pytest.mark.parametrize("declared", [FULL, {}], ids=["declared", "undeclared"])
 @pytest.mark.parametrize("span", ["", "bytes=4-6"])
-def test_full_object_checksums_of_parts_that_have_none(door: Door, declared: dict[str, str], span: str) -> None:
+def test_full_object_checksums_of_parts_that_have_none(door: S3Client, declared: dict[str, str], span: str) -> None:
     upload, last = Upload(door, "full", declared), SMALL[4:] if span else SMALL
     assert upload.part(1, BIG).status == 200
     copied = upload.part(2, headers={SOURCE: "parts/small", f"{SOURCE}-range": span})
@@ -99,7 +99,7 @@ def test_full_object_checksums_of_parts_that_have_none(door: Door, declared: dic
     assert (head.headers[CRC32], head.headers[TYPE]) == (b64(crc(BIG + last)), "FULL_OBJECT")
 
 
-def test_a_part_has_the_algorithm_of_its_upload(door: Door) -> None:
+def test_a_part_has_the_algorithm_of_its_upload(door: S3Client) -> None:
     upload = Upload(door, "other", FULL)
     for headers in ({SHA256: b64(hashlib.sha256(SMALL).digest())}, {TYPE: "COMPOSITE"}, {ALGORITHM: "SHA1"}):
         assert upload.part(1, SMALL, headers).outcome == (400, "InvalidRequest")
@@ -109,7 +109,7 @@ def test_a_part_has_the_algorithm_of_its_upload(door: Door) -> None:
         assert door("POST", upload.path, b"", {"uploads": ""}, headers).outcome == (400, "InvalidRequest")
 
 
-def test_checksums_of_an_encrypted_upload_are_verified_and_not_kept(door: Door) -> None:
+def test_checksums_of_an_encrypted_upload_are_verified_and_not_kept(door: S3Client) -> None:
     key, right = customer_key(b"k" * 32), b64(crc(SMALL))
     upload = Upload(door, "sealed", FULL | key)
     assert upload.part(1, SMALL, key | {CRC32: WRONG}).outcome == (400, "BadDigest")
@@ -125,7 +125,7 @@ def test_checksums_of_an_encrypted_upload_are_verified_and_not_kept(door: Door) 
     assert (found.body, found.headers[CRC32]) == (SMALL, None)
 
 
-def test_a_copy_gets_the_checksum_that_it_asks_for(door: Door) -> None:
+def test_a_copy_gets_the_checksum_that_it_asks_for(door: S3Client) -> None:
     digest = b64(hashlib.sha256(SMALL).digest())
     assert door("PUT", "/parts/summed", SMALL, headers={CRC32: b64(crc(SMALL))}).status == 200
     copied = door("PUT", "/parts/summed", headers={SOURCE: "parts/summed", ALGORITHM: "SHA256"})
@@ -146,12 +146,12 @@ def test_a_copy_gets_the_checksum_that_it_asks_for(door: Door) -> None:
     ({"x-amz-object-annotation-directive": "REPLACE"}, b"", "InvalidArgument"),
     ({"x-amz-source-expected-bucket-owner": "123456789012"}, b"", "AccessDenied"),
 ])
-def test_copies_that_are_refused(door: Door, headers: dict[str, str], body: bytes, code: str) -> None:
+def test_copies_that_are_refused(door: S3Client, headers: dict[str, str], body: bytes, code: str) -> None:
     assert door("PUT", "/parts/never", body, headers={SOURCE: "parts/small"} | headers).outcome[1] == code
     assert door("HEAD", "/parts/never").status == 404
 
 
-def test_bad_values_are_refused(door: Door) -> None:
+def test_bad_values_are_refused(door: S3Client) -> None:
     parts = {"x-amz-object-attributes": "ObjectParts"}
     for method, path, query, headers in (
         ("GET", "/parts", {"list-type": "3"}, {}),
@@ -173,7 +173,7 @@ def test_bad_values_are_refused(door: Door) -> None:
         assert door("GET", "/parts/small", query={"uploadId": odd}).status in (400, 404)
 
 
-def test_the_storage_class_is_that_of_the_request(door: Door) -> None:
+def test_the_storage_class_is_that_of_the_request(door: S3Client) -> None:
     upload = Upload(door, "class/parts", {CLASS: "GLACIER_IR"})
     assert upload.part(1, SMALL).status == 200
     assert door("GET", upload.path, query=upload.query).texts("StorageClass") == ["GLACIER_IR"]
@@ -188,7 +188,7 @@ def test_the_storage_class_is_that_of_the_request(door: Door) -> None:
     assert found.texts("StorageClass") == ["GLACIER_IR"]
 
 
-def test_later_requests_may_repeat_the_headers_of_their_upload(door: Door) -> None:
+def test_later_requests_may_repeat_the_headers_of_their_upload(door: S3Client) -> None:
     headers = {"x-amz-meta-a": "1", "x-amz-acl": "private", CLASS: "STANDARD_IA", "x-amz-tagging": "k=v"}
     upload = Upload(door, "repeated", headers)
     assert upload.part(1, SMALL, headers).status == 200
@@ -199,18 +199,18 @@ def test_later_requests_may_repeat_the_headers_of_their_upload(door: Door) -> No
     assert upload.complete("", headers=headers).status == 200
 
 
-def test_a_source_need_not_be_escaped_where_that_is_unambiguous(door: Door) -> None:
+def test_a_source_need_not_be_escaped_where_that_is_unambiguous(door: S3Client) -> None:
     assert door("PUT", "/parts/100% é", SMALL).status == 200
     for source in ("/parts/100%25%20%C3%A9?versionId=null", "parts/100% %C3%A9"):
         assert door("PUT", "/parts/copied", headers={SOURCE: source}).status == 200
 
 
-def test_buckets_by_region(door: Door) -> None:
+def test_buckets_by_region(door: S3Client) -> None:
     assert "parts" in door("GET", "/", query={"bucket-region": "p2pfs"}).texts("}Name")
     assert door("GET", "/", query={"bucket-region": "eu-west-1"}).texts("}Name") == []
 
 
-def test_an_abort_on_condition(door: Door) -> None:
+def test_an_abort_on_condition(door: S3Client) -> None:
     upload, name = Upload(door, "aborted"), "x-amz-if-match-initiated-time"
     (initiated,) = door("GET", "/parts", query={"uploads": "", "prefix": "aborted"}).texts("Initiated")
     right = http_date(datetime.fromisoformat(initiated))
@@ -219,12 +219,12 @@ def test_an_abort_on_condition(door: Door) -> None:
     assert upload.part(1, SMALL).outcome == (404, "NoSuchUpload")
 
 
-def test_each_entry_of_delete_objects_has_its_own_result(served: tuple[Cluster, list[int]], door: Door) -> None:
+def test_each_entry_of_delete_objects_has_its_own_result(served: tuple[Cluster, list[int]], door: S3Client) -> None:
     assert door("PUT", "/bulk", headers={"x-amz-bucket-object-lock-enabled": "true"}).status == 200
     held = door("PUT", "/bulk/held", b"x", headers={"x-amz-object-lock-legal-hold": "ON"}).headers["x-amz-version-id"]
     first, second = (door("PUT", "/bulk/twice", b"x").headers["x-amz-version-id"] for _ in range(2))
     denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::bulk/kept"}
-    here = Door(served[1][:1])  # a policy holds at once only where it was put
+    here = S3Client(served[1][:1])  # a policy holds at once only where it was put
     assert here("PUT", "/bulk", json.dumps({"Statement": [denial]}).encode(), {"policy": ""}).status == 204
     entries = [
         f"<Key>held</Key><VersionId>{held}</VersionId>", "<Key>held</Key><Size>2</Size>", "<Key>kept</Key>",

@@ -11,16 +11,18 @@ from typing import Any
 
 import pytest
 
-from kit.cluster import Cluster, Node
-from kit.demo import is_same_tree
+from devtools.demo import is_same_tree
+from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.client import files, known, updating
-from p2pfs.client.calls import Answers
-from p2pfs.client.replacing import PART
-from p2pfs.client.updating import Updated
-from p2pfs.core import car, dagpb, varint
-from p2pfs.core.cid import CID, DAG_PB
-from p2pfs.core.multihash import SHA2_256, multihash
+from p2pfs.client import local_files
+from p2pfs.client.download import hash_cache
+from p2pfs.client.download import update as download_update
+from p2pfs.client.download.atomic_replace import PART
+from p2pfs.client.download.update import Updated
+from p2pfs.client.rpc.calls import Answers
+from p2pfs.core.ipld import car, dagpb, varint
+from p2pfs.core.ipld.cid import CID, DAG_PB
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 
 MIB = 1024 * 1024
 WAYS = [("here", False), ("afar", False), ("here", True), ("afar", True)]
@@ -44,7 +46,7 @@ def _own_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(known, "SETTLED_NS", 0)
+    monkeypatch.setattr(hash_cache, "SETTLED_NS", 0)
 
 
 def data(size: int) -> bytes:
@@ -164,14 +166,14 @@ def test_an_interrupted_update_leaves_each_file_old_or_new(
     (tree / "sub/deep/big").write_bytes(data(5 * MIB))
     (tree / "sub/small").write_bytes(b"2")
     ref = refer(client, tree, False)
-    usual = updating.FolderUpdate.fetch_one
+    usual = download_update.FolderUpdate.fetch_one
 
-    def fail(getter: updating.FolderUpdate, job: Any) -> None:
+    def fail(getter: download_update.FolderUpdate, job: Any) -> None:
         usual(getter, job)
         raise errors.Unreachable("the node went away")
 
     with monkeypatch.context() as patch:
-        patch.setattr(updating.FolderUpdate, "fetch_one", fail)
+        patch.setattr(download_update.FolderUpdate, "fetch_one", fail)
         with pytest.raises(errors.Unreachable) as caught:
             client.get(ref, copy, update=True)
     assert ["goes on from there" in note for note in caught.value.__notes__] == [True]
@@ -220,9 +222,9 @@ def test_two_updates_of_one_directory_do_not_mix(
 ) -> None:
     ref = refer(clients["here"], make_tree(tmp_path / "tree"), False)
     clients["here"].get(ref, "copy")
-    monkeypatch.setattr(files, "LOCK_WAIT_S", 0.0)
+    monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
     other = os.open("copy", os.O_RDONLY)
-    files.lock(other, "copy")
+    local_files.lock(other, "copy")
     with pytest.raises(errors.Refused, match="being written by another get"):
         clients["here"].get(ref, "copy", update=True)
     os.close(other)
@@ -296,7 +298,7 @@ def test_an_interrupted_get_goes_on(
         raise errors.Unreachable("it broke off")
 
     with monkeypatch.context() as patch:
-        patch.setattr(files, "publish", fail)
+        patch.setattr(local_files, "publish", fail)
         with pytest.raises(errors.Unreachable):
             client.get(ref, "copy")
     sizes = count_bytes(client, monkeypatch)

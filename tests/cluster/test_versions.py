@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.net.connection import connect
 
@@ -125,7 +125,7 @@ def test_what_a_pattern_removed_is_listed_and_restored_by_it(client: Client, nod
 
 
 def test_a_trial_of_restore_names_what_it_brings_back(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.client.naming.FIRST_PAGE", 1)
+    monkeypatch.setattr("p2pfs.client.api.names.FIRST_PAGE", 1)
     old, new = store(client, "p", "p1", "p2")
     store(client, "q", "p1")
     for ref in (new, old):
@@ -167,8 +167,8 @@ def test_each_name_is_listed_once_and_its_versions_with_removed_ones(client: Cli
 
 
 def test_long_lists_come_in_pages(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.client.naming.FIRST_PAGE", 1)
-    monkeypatch.setattr("p2pfs.client.naming.PAGE", 2)
+    monkeypatch.setattr("p2pfs.client.api.names.FIRST_PAGE", 1)
+    monkeypatch.setattr("p2pfs.client.api.names.PAGE", 2)
     for number in range(5):
         store(client, f"j{number}", "j")
     assert [one.name for one in client.names(pattern="j?")] == ["j4", "j3", "j2", "j1", "j0"]

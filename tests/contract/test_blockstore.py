@@ -19,11 +19,11 @@ from hypothesis.stateful import (
 )
 
 from p2pfs import errors
-from p2pfs.core.multihash import BLAKE3, SHA2_256, digest_of, multihash, shard_of
-from p2pfs.core.wire import MAX_BLOCK
-from p2pfs.store.base import BlockStore, Seen
-from p2pfs.store.disk import DiskStore
-from p2pfs.store.memory import MemoryStore
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, digest_of, multihash, shard_of
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store.blocks.base import BlockStore, Seen
+from p2pfs.store.blocks.disk import DiskStore
+from tests.contract.memory_store import MemoryStore
 
 Open = Callable[..., BlockStore]
 BUFFER = memoryview(bytearray(MAX_BLOCK))

@@ -9,8 +9,8 @@ import random
 import sys
 import threading
 
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.store.blocks.disk import DiskStore
 
 
 def main(folder: str, seed: int) -> None:

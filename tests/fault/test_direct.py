@@ -12,18 +12,18 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster
+from devtools.harness.cluster import Cluster
 from p2pfs import errors
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.wire import MAX_BLOCK
-from p2pfs.store import direct
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store.blocks import direct_io
+from p2pfs.store.blocks.disk import DiskStore
 
 MIB = 1024 * 1024
 
 
 def filled(size: int) -> tuple[bytes, memoryview]:
-    data = direct.new_buffer()[:size]
+    data = direct_io.new_buffer()[:size]
     data[:] = random.Random(size).randbytes(size)
     return multihash(SHA2_256, data), data
 
@@ -49,14 +49,14 @@ def test_what_is_in_the_cache_after_a_store_and_two_reads(tmp_path: Path, settin
     assert found == expected
 
 
-@pytest.mark.parametrize("size", [direct.LEAST_BYTES - 4096, direct.LEAST_BYTES, MIB - 1, MIB, MIB + 4096, MAX_BLOCK])
+@pytest.mark.parametrize("size", [direct_io.MIN_BYTES - 4096, direct_io.MIN_BYTES, MIB - 1, MIB, MIB + 4096, MAX_BLOCK])
 @pytest.mark.parametrize("trouble", ["none", "refused", "short", "unaligned"])
 def test_a_block_comes_back_whole(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, trouble: str) -> None:
     def refuse(fd: int, command: int, flags: int) -> None:
         if flags & os.O_DIRECT:
             raise OSError(errno.EINVAL, "no direct I/O here")
 
-    store, (block, data), into = DiskStore(tmp_path), filled(size), direct.new_buffer()
+    store, (block, data), into = DiskStore(tmp_path), filled(size), direct_io.new_buffer()
     if trouble == "refused":
         monkeypatch.setattr(fcntl, "fcntl", refuse)
     if trouble == "short":
@@ -76,7 +76,7 @@ def test_a_file_of_another_length_is_damaged(tmp_path: Path, size: int) -> None:
     path.chmod(0o600)
     os.truncate(path, size)
     with pytest.raises(errors.Corrupt):
-        store.read(block, direct.new_buffer())
+        store.read(block, direct_io.new_buffer())
 
 
 def test_a_write_that_fails_is_told_and_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,7 +92,7 @@ def test_a_write_that_fails_is_told_and_leaves_nothing(tmp_path: Path, monkeypat
 
 
 def test_reads_are_remembered_for_a_while_only() -> None:
-    rereads, blocks = direct.Rereads(), [b"%d" % number for number in range(2 * direct.REMEMBERED + 1)]
+    rereads, blocks = direct_io.Rereads(), [b"%d" % number for number in range(2 * direct_io.REMEMBERED + 1)]
     assert not any(map(rereads.is_again, blocks))
-    assert rereads.is_again(blocks[-direct.REMEMBERED])
+    assert rereads.is_again(blocks[-direct_io.REMEMBERED])
     assert not rereads.is_again(blocks[0])

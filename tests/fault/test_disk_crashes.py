@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 
 import p2pfs
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.wire import MAX_BLOCK
-from p2pfs.store import blockfile, files
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store import datadir
+from p2pfs.store.blocks import blockfile
+from p2pfs.store.blocks.disk import DiskStore
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 WRITER = Path(__file__).with_name("crashing_writer.py")
@@ -150,7 +151,7 @@ def test_a_block_counts_only_after_its_folder_was_synced(
 ) -> None:
     store = DiskStore(tmp_path)
     is_named, may_sync = threading.Event(), threading.Event()
-    real = files.sync_folder
+    real = datadir.sync_folder
 
     def sync_later(path: str) -> None:
         is_named.set()
@@ -194,8 +195,8 @@ def trace_of(tmp_path: Path, program: str) -> str:
 
 SOME_PUTS = """
 import os, sys
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.store.blocks.disk import DiskStore
 store = DiskStore(sys.argv[1])
 several = [memoryview(b"traced %d" % number) for number in range(5)]
 blocks = [(multihash(SHA2_256, data), data) for data in several]
@@ -212,7 +213,7 @@ def test_a_batch_is_in_a_synced_log_before_any_block_has_its_name(tmp_path: Path
 
 
 def test_without_a_log_each_block_of_a_batch_takes_the_durable_order(tmp_path: Path) -> None:
-    calls = trace_of(tmp_path, "from p2pfs.store import disk; disk.LEAST_BLOCKS = 6" + SOME_PUTS)
+    calls = trace_of(tmp_path, "from p2pfs.store.blocks import disk; disk.MIN_BLOCKS = 6" + SOME_PUTS)
     for number in range(5):
         written = re.search(rf"write\(\d+<(\S*/temp/\w/\d+)>, \"traced {number}\", 8\) += 8", calls)
         assert written
@@ -226,8 +227,8 @@ def test_without_a_log_each_block_of_a_batch_takes_the_durable_order(tmp_path: P
 
 ONE_PUT = """
 import os, sys
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.store.blocks.disk import DiskStore
 store, data = DiskStore(sys.argv[1]), memoryview(b"traced")
 block = multihash(SHA2_256, data)
 os.write(1, b"begins")
@@ -238,7 +239,7 @@ os.write(1, b"returned")
 
 AFTER_A_CRASH = """
 import os, sys
-from p2pfs.store.disk import DiskStore
+from p2pfs.store.blocks.disk import DiskStore
 DiskStore(sys.argv[1])
 os.write(1, b"begins")
 DiskStore(sys.argv[1])

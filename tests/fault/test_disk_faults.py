@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.multihash import SHA2_256, Buffer, multihash
-from p2pfs.core.wire import MAX_BLOCK
-from p2pfs.store import disk
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, Buffer, multihash
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store.blocks import disk
+from p2pfs.store.blocks.disk import DiskStore
 from tests.fault.small_disk import run_on_failing_disk, run_on_small_disk
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -277,9 +277,9 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 FULL_DISK = """
 import os, sys
 from p2pfs import errors
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.store.disk import DiskStore
-from p2pfs.store.space import Space
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.space import Space
 
 folder, is_checked = sys.argv[1], sys.argv[2] == "checked"
 if not is_checked:  # the file system itself has to refuse
@@ -331,7 +331,7 @@ def test_a_read_only_place_is_a_clear_error() -> None:
 
 
 SYNC = """
-from p2pfs.store.files import sync_file_system
+from p2pfs.store.datadir import sync_file_system
 sync_file_system(sys.argv[1])
 fail()
 try:
@@ -348,10 +348,10 @@ def test_a_file_system_that_cannot_be_synced_says_so(tmp_path: Path) -> None:
 GONE = """
 import subprocess
 from p2pfs import errors
-from p2pfs.core.multihash import SHA2_256, multihash
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.store import mounted
-from p2pfs.store.disk import DiskStore
-from p2pfs.store.files import prepare_data_dir
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.datadir import prepare_data_dir
 
 def run(*words):
     subprocess.run(words, check=True)

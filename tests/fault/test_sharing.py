@@ -10,14 +10,14 @@ from pathlib import Path
 
 import pytest
 
-from kit import disk as kit_disk
-from kit.cluster import Cluster
-from kit.disk import used
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.wire import MAX_BLOCK
-from p2pfs.store import jobs, sharing
-from p2pfs.store.disk import DiskStore
-from p2pfs.store.jobs import deliver, take_leaf_from
+from devtools.harness import loop_disk as kit_disk
+from devtools.harness.cluster import Cluster
+from devtools.harness.loop_disk import used
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.store.blocks import jobs, reflink
+from p2pfs.store.blocks.disk import DiskStore
+from p2pfs.store.blocks.jobs import deliver, take_leaf_from
 
 MIB = 1024 * 1024
 SIZE = 8 * MIB + 1000
@@ -66,7 +66,7 @@ def test_a_file_that_changes_meanwhile_is_read_as_it_was_shared(disk: Path, monk
     path = disk / "changing"
     path.write_bytes(old)
     os.utime(path, ns=(0, 0))
-    monkeypatch.setattr(sharing, "SETTLED_NS", -10**18)
+    monkeypatch.setattr(reflink, "SETTLED_NS", -10**18)
     real = jobs.read_range
 
     def read(fd: int, offset: int, view: memoryview) -> None:

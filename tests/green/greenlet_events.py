@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.doors import events
-from p2pfs.doors.events import Feed
+from p2pfs.gateway.web import events
+from p2pfs.gateway.web.events import Feed
 
 NODE = cast(Any, None)
 
@@ -64,7 +64,7 @@ def test_a_new_listener_gets_no_beat_from_before_it_came(monkeypatch: pytest.Mon
 
 
 def test_there_is_an_end_to_how_many_may_listen(asked: list[int], monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(events, "MOST_LISTENERS", 1)
+    monkeypatch.setattr(events, "MAX_LISTENERS", 1)
     feed = Feed()
     one = feed.listen(NODE)
     next(one)

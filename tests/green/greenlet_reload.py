@@ -10,8 +10,8 @@ import pytest
 
 from p2pfs import green
 from p2pfs.config import Config, load
-from p2pfs.core.cid import CID
-from p2pfs.core.pins import Pin
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.pins import Pin
 from p2pfs.daemon import Daemon
 from p2pfs.node.node import Node
 from p2pfs.systemd import Notifier

@@ -7,12 +7,12 @@ import contextlib
 import pytest
 
 from p2pfs import green
-from p2pfs.doors.shelf import Shelf
+from p2pfs.gateway.common.ttl_cache import TtlCache
 
 
 @pytest.mark.parametrize("fails", [False, True])
 def test_who_asks_the_same_meanwhile_gets_the_same_answer_or_asks_himself(fails: bool) -> None:
-    shelf: Shelf[int] = Shelf(10)
+    shelf: TtlCache[int] = TtlCache(10)
     asked: list[int] = []
     answers: list[int] = []
 

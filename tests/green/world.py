@@ -10,25 +10,25 @@ from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.ledger import Row
-from p2pfs.core.member import Member
-from p2pfs.core.membership import Membership, Timing
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.wire import MAX_SMALL
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.ledger import Row
+from p2pfs.core.protocol.wire import MAX_SMALL
+from p2pfs.core.swim.member import Member
+from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.net.connection import Connection
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.hello import Caller
+from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peer import Peer, SmallBlock
 from p2pfs.node.members.peers import Peers
-from p2pfs.node.names.contents import Contents
+from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
-from p2pfs.node.transfer.local import LocalStore
-from p2pfs.node.transfer.place import Placer
-from p2pfs.store.base import Outcome
-from p2pfs.store.ledger import Changed, Dropped, Usage
-from p2pfs.store.memory import MemoryStore
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.store.blocks.base import Outcome
+from p2pfs.store.meta.ledger_reader import Changed, Dropped, LedgerUsage
+from tests.contract.memory_store import MemoryStore
 
 T = TypeVar("T")
 MIB = 1024 * 1024
@@ -107,7 +107,7 @@ class World:
 
     def __init__(self, size: int, replicas: int = 2) -> None:
         me = Member("me", "me", ("127.0.0.1:1",))
-        membership = Membership(me, Timing(), random.Random(1))
+        membership = Membership(me, SwimTiming(), random.Random(1))
         others = [Member(f"n{number}", f"n{number}", (f"127.0.0.1:{number + 2}",), free_bytes=1 << 40)
                   for number in range(size - 1)]
         membership.merge(time.monotonic(), others, "")
@@ -120,7 +120,7 @@ class World:
         self.buffers = BufferPool("test", 16 * MIB)
         self.paced = BufferPool("paced", 4 * MIB)
         self.fetcher = Fetcher(self.local, self.cluster, self.buffers, lambda: replicas)
-        self.placer = Placer(self.local, self.cluster)
+        self.placer = Replicator(self.local, self.cluster)
 
     def owners(self, cid: CID, copies: int = 2) -> list[str]:
         return list(self.cluster.ranks(cid.shard)[:copies])
@@ -162,13 +162,13 @@ class NoLedger:
     def dropped(self, since_ms: int, after: str, limit: int) -> list[Dropped]:
         return []
 
-    def kept(self) -> Usage:
-        return Usage(0, 0)
+    def kept(self) -> LedgerUsage:
+        return LedgerUsage(0, 0)
 
 
-def contents_of(pinning: Any) -> Contents:
+def contents_of(pinning: Any) -> GcRoots:
     """What these pins keep, and nothing else."""
-    return Contents(pinning, cast(Any, NoLedger()), lambda: None, lambda: 1)
+    return GcRoots(pinning, cast(Any, NoLedger()), lambda: None, lambda: 1)
 
 
 def clock_of(now_ms: Callable[[], int]) -> Any:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from kit.cluster import ROOT
+from devtools.harness.cluster import ROOT
 
 
 def is_in_history(commit: str) -> bool:

@@ -1,5 +1,5 @@
 """Nodes and commands start warm, as those of tests/cluster."""
 
-from kit import cluster as processes
+from devtools.harness import cluster as processes
 
 processes.is_warm = True

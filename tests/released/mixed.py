@@ -8,8 +8,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from kit.cluster import CONFIG, NODE, Cluster, Node, free_port, wait_until
-from kit.s3 import Door, make_key
+from devtools.harness.cluster import CONFIG, NODE, Cluster, Node, free_port, wait_until
+from devtools.harness.s3 import S3Client, make_key
 from p2pfs import errors
 from p2pfs.net import tls
 from p2pfs.net.connection import connect
@@ -23,9 +23,9 @@ def use(node: Node, tree: Path | None) -> None:
     node.program, node.config = (tree / "bin/p2pfs-node", tree / "conf/node.ini") if tree else (NODE, CONFIG)
 
 
-def s3(*nodes: Node) -> Door:
+def s3(*nodes: Node) -> S3Client:
     """An S3 client of these nodes."""
-    return Door([int(node.options["s3.listen"].rpartition(":")[2]) for node in nodes])
+    return S3Client([int(node.options["s3.listen"].rpartition(":")[2]) for node in nodes])
 
 
 class Mixed(Cluster):

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from p2pfs.core import wire
-from p2pfs.core.keepers_messages import from_wire, to_wire
-from p2pfs.core.ledger import Change
-from p2pfs.node.names import circle, desk
+from p2pfs.core.meta.ledger import Change
+from p2pfs.core.protocol import wire
+from p2pfs.core.raft.messages import from_wire, to_wire
+from p2pfs.node.meta import proposer, raft_cluster
 
 VERBS = ("KEEP", "LEARN", "NEWEST", "ENTER", "FOUND")
 
@@ -25,21 +25,21 @@ class Codec(NamedTuple):
 
 def _format_news(fields: tuple[Any, ...]) -> bytes:
     """e02f8ee has no class for them."""
-    return circle.format_news(circle.News(*fields)) if hasattr(circle, "News") else circle.format_news(*fields)
+    return raft_cluster.format_news(raft_cluster.RaftEvent(*fields)) if hasattr(raft_cluster, "RaftEvent") else raft_cluster.format_news(*fields)
 
 
 CODECS = {
     "KEEP request": Codec(from_wire, to_wire),
     "KEEP answer": Codec(from_wire, to_wire),
     "LEARN request": Codec(lambda body: wire.parse_json(body, dict), wire.dump_json),
-    "LEARN answer": Codec(lambda body: tuple(circle.parse_news(body))[:4], _format_news),
-    "NEWEST answer": Codec(desk.parse_newest, lambda newest: desk.format_newest(*newest)),
+    "LEARN answer": Codec(lambda body: tuple(raft_cluster.parse_news(body))[:4], _format_news),
+    "NEWEST answer": Codec(proposer.parse_newest, lambda newest: proposer.format_newest(*newest)),
     "ENTER request": Codec(
         lambda body: [Change.from_wire(row) for row in wire.parse_json(body, list)],
         lambda changes: wire.dump_json([change.to_wire() for change in changes]),
     ),
-    "ENTER answer": Codec(desk.parse_outcomes, wire.dump_json),
-    "FOUND answer": Codec(circle._parse_reply, lambda reply: wire.dump_json(reply._asdict())),
+    "ENTER answer": Codec(proposer.parse_outcomes, wire.dump_json),
+    "FOUND answer": Codec(raft_cluster._parse_reply, lambda reply: wire.dump_json(reply._asdict())),
 }
 
 

@@ -21,10 +21,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl
 
-from kit.cluster import Node, clean_environment, free_port
-from kit.s3 import Answer, Door, make_key
-from p2pfs.core.cid import CID
-from p2pfs.core.pins import bucket_of
+from devtools.harness.cluster import Node, clean_environment, free_port
+from devtools.harness.s3 import Answer, S3Client, make_key
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.pins import bucket_of
 from p2pfs.net import tls
 from tests.released.checkout import checkout
 from tests.released.talk import ME, READER, Talk, content
@@ -249,7 +249,7 @@ def make(node: Released, port: int, http_port: int) -> dict[str, dict[str, str]]
     for words in ("store --name=removed small", "rm removed", "rm lost", f"forget --revoke {'a' * 32}"):
         assert node.command(*words.split()).returncode == 0
     make_key(node.control)
-    fill(Door([port]))
+    fill(S3Client([port]))
     make_key(node.control, READER, "read", "photos")
     (node.folder / "token").write_text(node.command("token", "--role=admin", f"--expires={YEARS}").stdout.strip())
     for words in ("s3 key new --bucket=photos --role=read", "s3 quota photos 1GiB"):
@@ -274,7 +274,7 @@ def store(node: Released, name: str, how: str = "") -> str:
     return str(told["link"] or (name if told["name"] == name else told["cid"]))
 
 
-def fill(door: Door) -> None:
+def fill(door: S3Client) -> None:
     """Buckets with one of each thing that S3 clients keep."""
     def done(method: str, path: str, body: bytes = b"", query: str = "", **headers: str) -> Answer:
         answer = door(method, path, body, dict(parse_qsl(query, keep_blank_values=True)), headers)
@@ -314,7 +314,7 @@ def lose(data_dir: Path) -> None:
         path.unlink()
 
 
-def versions(door: Door) -> Iterator[str]:
+def versions(door: S3Client) -> Iterator[str]:
     """Questions for each version, and for the parts of what is not complete. Those with a lock cannot be deleted."""
     listed = door("GET", "/photos", query={"versions": ""})
     yield from (f"GET /photos/{key}?versionId={id}" for key, id in zip(
@@ -349,7 +349,7 @@ def main(commit: str) -> None:
             node.start()
             member = material(folder / "member", (folder / "secret").read_text().strip())
             talk = Talk(node.command, node, tls.client_context(*member.files), member.id, port, http_port)
-            questions = [*QUESTIONS[:-1], ("s3", [*versions(Door([port]))]), QUESTIONS[-1]]
+            questions = [*QUESTIONS[:-1], ("s3", [*versions(S3Client([port]))]), QUESTIONS[-1]]
             heard: list[Any] = [[who, says, talk.ask(who, says)] for who, asked in questions for says in asked]
             talk.close()
         finally:

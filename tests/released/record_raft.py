@@ -11,9 +11,9 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from kit.cluster import wait_until
-from p2pfs.core.ledger import ABSENT, THERE, Change, Place
-from p2pfs.doors.node import Node
+from devtools.harness.cluster import wait_until
+from p2pfs.core.meta.ledger import ABSENT, THERE, Change, RowKey
+from p2pfs.gateway.common.node_client import NodeClient
 from tests.released.checkout import checkout
 from tests.released.mixed import WAIT_S, Mixed, s3
 
@@ -28,8 +28,8 @@ def write(cluster: Mixed) -> None:
         for other in cluster.running():
             assert s3(other)("GET", path).body == b"x"
         assert client("DELETE", path).status == 204
-        with Node(str(node.control)) as local:
-            place = Place("recorded", "bucket", node.name, -1)
+        with NodeClient(str(node.control)) as local:
+            place = RowKey("recorded", "bucket", node.name, -1)
             for seen in (THERE, ABSENT, ABSENT):
                 local.change(Change(((place, "{}"),), ((place, seen),), (("nothing", "bucket"),)))
 

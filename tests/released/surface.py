@@ -19,13 +19,13 @@ import p2pfs
 from p2pfs import client, daemon, errors, metrics
 from p2pfs.cli import usage
 from p2pfs.client import answers, reports
-from p2pfs.client.calls import Answers
+from p2pfs.client.rpc.calls import Answers
 from p2pfs.config import ROWS
-from p2pfs.core import wire
-from p2pfs.core.cid import CID
-from p2pfs.doors import site
-from p2pfs.doors.api.routes import ROUTES
-from p2pfs.doors.s3.operations import OPERATIONS
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import wire
+from p2pfs.gateway import router
+from p2pfs.gateway.api.routes import ROUTES
+from p2pfs.gateway.s3.operations import OPERATIONS
 
 RECORDED = Path(__file__).with_name("surface.txt")
 
@@ -50,7 +50,7 @@ def tables() -> Iterator[str]:
 
 def routes() -> Iterator[str]:
     """Of HTTP: paths, and the API's requests with status, right and parameters. Of S3: operations and their rights."""
-    yield f"http paths : {' '.join(room.path for room in site.ROOMS)}"
+    yield f"http paths : {' '.join(room.path for room in router.ROOMS)}"
     for route in ROUTES:
         name = f"http {route.method} /api/v1/{route.path}"
         yield f"{name} = {route.status} for {route.needs.name}"

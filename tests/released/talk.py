@@ -21,8 +21,8 @@ from typing import Any
 from urllib.parse import parse_qsl, quote
 from xml.etree import ElementTree
 
-from kit.cluster import Node
-from kit.s3 import Door, send
+from devtools.harness.cluster import Node
+from devtools.harness.s3 import S3Client, send
 
 Command = Callable[..., "subprocess.CompletedProcess[str]"]
 """Runs `p2pfs-cli` with these words."""
@@ -121,7 +121,7 @@ class Talk:
         if who == "s3 anonymous":
             answer = send(self._s3_port, method, f"{quote(path)}?{query}")
         else:
-            client = Door([self._s3_port], access=READER) if who == "s3 reader" else Door([self._s3_port])
+            client = S3Client([self._s3_port], access=READER) if who == "s3 reader" else S3Client([self._s3_port])
             answer = client(method, path, query=dict(parse_qsl(query, keep_blank_values=True)))
         headers = {name.lower(): value for name, value in answer.headers.items()}
         told = {name: value for name, value in headers.items() if name not in OF_ONE_ANSWER}

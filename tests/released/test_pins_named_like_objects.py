@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node
+from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.doors.node import Node as Gateway
-from p2pfs.doors.s3.rows import Bucket
-from p2pfs.doors.s3.shelves import Shelves
+from p2pfs.gateway.common.node_client import NodeClient as Gateway
+from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.rows import Bucket
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import use
 
@@ -83,7 +83,7 @@ def test_once_the_bucket_is_there_the_name_means_the_object(node: Node) -> None:
     name = "s3://later/key"
     cid = node.json("stat", name)[0]["cid"]
     with Gateway(str(node.control)) as gateway:
-        Shelves(gateway).make(Bucket("later", 0, 1))
+        Backend(gateway).make(Bucket("later", 0, 1))
     assert node.cli("rm", name, check=False).returncode == errors.NotFound.exit_code
     node.cli("store", f"--name={name}", "-", input="object")
     assert node.cli("cat", "later/key").stdout == node.cli("cat", name).stdout == "object"

@@ -16,16 +16,16 @@ from typing import Any
 
 import pytest
 
-from kit.cluster import CLI, Node, free_port, run
-from kit.s3 import Door
+from devtools.harness.cluster import CLI, Node, free_port, run
+from devtools.harness.s3 import S3Client
 from p2pfs import Client
 from p2pfs.client import answers, reports
 from p2pfs.client.parsing import parse
-from p2pfs.core.member import news_from_wire
-from p2pfs.core.pins import Pin
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.swim.member import news_from_wire
 from p2pfs.net import tls
-from p2pfs.node.members.hello import parse_hello
-from p2pfs.node.verbs.health import Checkup
+from p2pfs.node.handlers.health import Checkup
+from p2pfs.node.members.handshake import parse_hello
 from tests.released.record import PARTS
 from tests.released.talk import Talk, content, differences
 from tests.sockets import material
@@ -127,7 +127,7 @@ def test_who_asked_before_is_answered_in_the_same_way(
 
 def test_an_upload_that_e02f8ee_began_is_completed_after_a_crash_and_a_collection(tmp_path: Path) -> None:
     port = free_port()
-    client, path = Door([port]), "/photos/not complete"
+    client, path = S3Client([port]), "/photos/not complete"
     with running("e02f8ee", tmp_path, port, free_port()) as node:
         node.kill()
         node.options["storage.gc_grace"] = "0s"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Node, wait_until
+from devtools.harness.cluster import Node, wait_until
 from tests.released.checkout import checkout, is_in_history
 from tests.released.mixed import WAIT_S, Mixed, s3, use
 

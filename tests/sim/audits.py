@@ -1,7 +1,7 @@
 """Audits of several nodes, step by step, so that a test can interleave them in any order it likes.
 
 Each node has its own view of who may own shards, right or wrong, and its own catalog. What a node does between two
-questions to others is one step; `Node.work` stops after each. Decisions are those of `p2pfs.core.audit`.
+questions to others is one step; `Node.work` stops after each. Decisions are those of `p2pfs.core.repair.audit`.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from p2pfs.core.audit import Live, Stand, Task, decide, may_give_up, owners, wanted
-from p2pfs.core.multihash import shard_of
+from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.placement import Candidate, Placement
+from p2pfs.core.repair.audit import Live, Stand, Task, decide, may_give_up, owners, wanted
 
 GRACE = 1000
 """The age that collection wants; one step takes 1."""

@@ -1,5 +1,5 @@
 """Nodes with a ledger in one process: a virtual clock, disks that lose what was not synced, and a network that loses,
-doubles and delays. Each node's clock has its own speed. What `p2pfs.core.keepers` asks of its owner is done here.
+doubles and delays. Each node's clock has its own speed. What `p2pfs.core.raft.state_machine` asks of its owner is done here.
 """
 
 from __future__ import annotations
@@ -13,15 +13,26 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
-from p2pfs.core.keepers import Entry, Keeper, Level, NotClerk, Page, Position, Saved, Step, Timing, Write
-from p2pfs.core.keepers_choice import Candidate, next_voters
-from p2pfs.core.keepers_founding import restarted
-from p2pfs.core.keepers_log import ERA
-from p2pfs.core.keepers_messages import Append, Message
-from p2pfs.core.raft_history import last_common
+from p2pfs.core.raft.bootstrap import restarted
+from p2pfs.core.raft.history import last_common
+from p2pfs.core.raft.log import ERA
+from p2pfs.core.raft.messages import AppendEntries, Message
+from p2pfs.core.raft.state_machine import (
+    AppliedState,
+    LogEntry,
+    NotLeader,
+    Position,
+    Raft,
+    RaftTiming,
+    Saved,
+    SnapshotChunk,
+    Step,
+    Write,
+)
+from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
 
 TICK_S = 0.1
-TIMING = Timing(beat_s=0.15, patience_s=0.6)
+TIMING = RaftTiming(beat_s=0.15, patience_s=0.6)
 """Hasty, so that there are many clerks in a short history."""
 OUT_AFTER_S = 3.0
 PAGE_ROWS = 2
@@ -30,7 +41,7 @@ Row = tuple[Any, int]
 Done = Callable[[bool | None, Position], None]
 
 
-START = Level()
+START = AppliedState()
 
 
 @dataclass
@@ -39,8 +50,8 @@ class Data:
 
     term: int = 0
     vote: str = ""
-    level: Level = START
-    entries: dict[int, Entry] = field(default_factory=dict)
+    level: AppliedState = START
+    entries: dict[int, LogEntry] = field(default_factory=dict)
     rows: dict[str, Row] = field(default_factory=dict)
     ledger: int = 1
 
@@ -55,9 +66,9 @@ class Change(NamedTuple):
     """A transaction."""
 
     write: Write | None = None
-    apply: tuple[Entry, ...] = ()
-    level: Level | None = None
-    page: tuple[Page, dict[str, Row]] | None = None
+    apply: tuple[LogEntry, ...] = ()
+    level: AppliedState | None = None
+    page: tuple[SnapshotChunk, dict[str, Row]] | None = None
 
     def run(self, data: Data) -> dict[Position, bool]:
         """Returns the outcome of each command."""
@@ -76,7 +87,7 @@ class Change(NamedTuple):
             data.entries = {seq: entry for seq, entry in data.entries.items() if seq > data.level.seq}
         return outcomes
 
-    def _command(self, rows: dict[str, Row], entry: Entry) -> bool:
+    def _command(self, rows: dict[str, Row], entry: LogEntry) -> bool:
         if not entry.body:
             return True
         kind, key, expected, value = json.loads(entry.body)
@@ -150,21 +161,21 @@ class Node:
         return f"{self.name}/{self.disk.data.ledger}"
 
     @property
-    def level(self) -> Level:
+    def level(self) -> AppliedState:
         """Of the table as it is, not as it will be when all steps are done."""
         return self.disk.data.level
 
     def start(self) -> None:
         self.down_since = None
-        self.keeper = Keeper(
+        self.keeper = Raft(
             self.id, self.disk.data.saved(), self.world.timing, random.Random(self.world.chance.random()), self.now_s
         )
         if len(self.world.names) > 1:
             self.keeper.hold_back(self.now_s)
         self.copies.clear()
-        self._steps: list[tuple[Step, tuple[Page, dict[str, Row]] | None]] = []
+        self._steps: list[tuple[Step, tuple[SnapshotChunk, dict[str, Row]] | None]] = []
         self._is_writing = False
-        self._proposed: dict[int, tuple[Entry, Done]] = {}
+        self._proposed: dict[int, tuple[LogEntry, Done]] = {}
         self._readers: list[tuple[int, Callable[[], None]]] = []
         self.world.after(0.0, self, self._tick)
         self.world.after(0.0, self, self._look_around)
@@ -199,7 +210,7 @@ class Node:
 
     # --- steps ---------------------------------------------------------------------------------------
 
-    def do(self, step: Step, page: tuple[Page, dict[str, Row]] | None = None) -> None:
+    def do(self, step: Step, page: tuple[SnapshotChunk, dict[str, Row]] | None = None) -> None:
         for entry in step.write.entries if step.write else ():
             is_new_era = entry.term >= ERA and entry.term % ERA == 0 and entry.term not in self.world.eras
             if is_new_era and not self.world.may_fork:
@@ -212,7 +223,7 @@ class Node:
         self._work()
 
     def _era(self) -> Era:
-        def had(level: Level, entries: Iterable[Entry]) -> set[Position]:
+        def had(level: AppliedState, entries: Iterable[LogEntry]) -> set[Position]:
             return self.world.order_up_to(level.position) | {entry.position for entry in entries}
 
         disks = [node.disk.synced for node in self.world.nodes.values() if node.name not in self.struck]
@@ -277,7 +288,7 @@ class Node:
         self.keeper.is_complete = all(node.down_since is None for node in there)
         if self.keeper.is_clerk:
             known = [
-                Candidate(copies[node.name], node.name, self.world.now - (node.down_since or self.world.now))
+                VoterCandidate(copies[node.name], node.name, self.world.now - (node.down_since or self.world.now))
                 for node in there if not copies[node.name].endswith("/")
             ]
             self.do(self.keeper.seat(self.now_s, next_voters(self.keeper.voters, known, OUT_AFTER_S)))
@@ -288,7 +299,7 @@ class Node:
             self._learn(self.world.chance.choice([anybody, self.keeper.clerk.partition("/")[0] or anybody]))
         self.world.after(0.5, self, self._look_around)
 
-    def _meet(self, other: Level) -> None:
+    def _meet(self, other: AppliedState) -> None:
         self.do(self.keeper.meet(self.now_s, other))
 
     def _learn(self, name: str) -> None:
@@ -307,7 +318,7 @@ class Node:
         if source is not self:
             self.world.send(self, source, answer)
 
-    def page(self, after: int) -> tuple[Page, dict[str, Row]] | None:
+    def page(self, after: int) -> tuple[SnapshotChunk, dict[str, Row]] | None:
         data = self.disk.data
         if data.level.patched:
             return None
@@ -315,9 +326,9 @@ class Node:
             after = 0
         rows = sorted((row[1], key) for key, row in data.rows.items() if row[1] > after)
         up_to = rows[PAGE_ROWS - 1][0] if len(rows) > PAGE_ROWS else data.level.seq
-        return Page(after, up_to, data.level), {key: data.rows[key] for seq, key in rows if seq <= up_to}
+        return SnapshotChunk(after, up_to, data.level), {key: data.rows[key] for seq, key in rows if seq <= up_to}
 
-    def take(self, source: str, leader_term: int, recent: Append | None, page: tuple[Page, dict[str, Row]] | None):
+    def take(self, source: str, leader_term: int, recent: AppendEntries | None, page: tuple[SnapshotChunk, dict[str, Row]] | None):
         name = source.partition("/")[0]
         self.copies[name] = source
         if recent:
@@ -334,7 +345,7 @@ class Node:
         """`done` gets the outcome, None when the command never happens, and where it is in the order."""
         try:
             step = self.keeper.propose(self.now_s, [body])
-        except NotClerk:
+        except NotLeader:
             done(None, Position(0, 0))
             return
         entry = next(entry for entry in (step.write.entries if step.write else ()) if entry.body == body)
@@ -360,7 +371,7 @@ class World:
         self.outside.life, self.outside.is_paused = 0, False
         self.cuts: set[tuple[str, str]] = set()
         """From whom nothing gets to whom."""
-        self.order: dict[int, Entry] = {}
+        self.order: dict[int, LogEntry] = {}
         self.before: dict[Position, Position] = {}
         """Of each applied entry, the one before it."""
         self.may_split = False
@@ -369,7 +380,7 @@ class World:
         """By its first term, each time that some went on without a majority."""
         self.may_fork = False
         """Voters are rolled back: one position may have several entries."""
-        self.acknowledged: list[Entry] = []
+        self.acknowledged: list[LogEntry] = []
         """Commands that changed a row, as their leaders said."""
         self.parents: dict[int, int] = {}
         """By the hash of each applied entry, that of the one before it."""
@@ -380,7 +391,7 @@ class World:
         self.names = "abcdefg"[:size]
         voters = tuple(f"{name}/1" for name in self.names[:keepers])
         for name in self.names:
-            self.nodes[name] = Node(self, name, Data(level=Level(voters=voters if f"{name}/1" in voters else ())))
+            self.nodes[name] = Node(self, name, Data(level=AppliedState(voters=voters if f"{name}/1" in voters else ())))
 
     @property
     def clerks(self) -> list[Node]:
@@ -431,7 +442,7 @@ class World:
         for _ in range(2 if self.chance.random() < self.doubling else 1):
             self.send(sender, receiver, arrive)
 
-    def note(self, level: Level, entries: tuple[Entry, ...]) -> None:
+    def note(self, level: AppliedState, entries: tuple[LogEntry, ...]) -> None:
         """All nodes apply the same."""
         before, parent = level.position, level.hash
         for entry in entries:

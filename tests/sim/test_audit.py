@@ -9,8 +9,8 @@ import pytest
 from hypothesis import Phase, find, given, settings
 from hypothesis import strategies as st
 
-from p2pfs.core.audit import owners
-from p2pfs.core.multihash import shard_of
+from p2pfs.core.ipld.multihash import shard_of
+from p2pfs.core.repair.audit import owners
 from tests.sim.audits import GRACE, World, block, placement
 
 IDS = "abcd"

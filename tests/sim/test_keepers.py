@@ -10,9 +10,9 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from kit.linear import Operation, is_linear
-from p2pfs.core import keepers, keepers_clerk, keepers_log
-from p2pfs.core.keepers_log import Position
+from devtools.harness.linearizability import Operation, is_linear
+from p2pfs.core.raft import leader, log, state_machine
+from p2pfs.core.raft.log import Position
 from tests.sim.ledgers import Data, Node, World
 
 KEYS = "xy"
@@ -30,9 +30,9 @@ and nobody knows whether its write will happen.
 @pytest.fixture(autouse=True)
 def _small_logs(monkeypatch: pytest.MonkeyPatch) -> None:
     """A few entries fill a message and the memory, so that all that is for long logs happens."""
-    monkeypatch.setattr(keepers_log, "KEPT_BYTES", 1500)
-    monkeypatch.setattr(keepers_clerk, "MAX_ENTRIES", 3)
-    monkeypatch.setattr(keepers, "MAX_ENTRIES", 3)
+    monkeypatch.setattr(log, "KEPT_BYTES", 1500)
+    monkeypatch.setattr(leader, "MAX_ENTRIES", 3)
+    monkeypatch.setattr(state_machine, "MAX_ENTRIES", 3)
 
 
 @dataclass(slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.membership import Timing
+from p2pfs.core.swim.membership import SwimTiming
 from tests.sim.world import Node, World
 
 
@@ -259,7 +259,7 @@ def test_sixty_that_start_together_on_a_busy_machine_take_nobody_for_dead() -> N
 
 def test_the_whole_table_is_exchanged_now_and_then() -> None:
     """A row that gossip has told often enough still reaches who missed it."""
-    world = World(6, seed=37, timing=Timing(retransmit=0))
+    world = World(6, seed=37, timing=SwimTiming(retransmit=0))
     nodes = world.introduce_all()
     world.run(1)
     nodes[0].membership.update_self(zone="east")

@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Iterable
 from itertools import count
 
-from p2pfs.core.membership import TICK_S, Change, Member, Membership, Timing
+from p2pfs.core.swim.membership import TICK_S, Member, MemberChange, Membership, SwimTiming
 
 Reply = tuple[Member, list[Member]]
 NEWS_ROWS = 32
@@ -40,7 +40,7 @@ class Node:
         """How long it takes to get round to an event that the network brings."""
         self.late_s: Callable[[], float] = lambda: 0.0
         """By how much its next tick comes too late, for want of CPU."""
-        self.log: list[tuple[float, Change]] = []
+        self.log: list[tuple[float, MemberChange]] = []
 
     def start(self) -> None:
         """Begin to probe and tick."""
@@ -48,7 +48,7 @@ class Node:
         self._tick()
         self._meet()
 
-    def note(self, changes: Iterable[Change]) -> None:
+    def note(self, changes: Iterable[MemberChange]) -> None:
         """Remember what happened, with the time."""
         self.log += [(self.world.now, change) for change in changes]
 
@@ -179,11 +179,11 @@ class World:
     """The clock, the network and the nodes."""
 
     def __init__(
-        self, size: int, seed: int = 1, timing: Timing | None = None, tick_s: float = TICK_S
+        self, size: int, seed: int = 1, timing: SwimTiming | None = None, tick_s: float = TICK_S
     ) -> None:
         self.now = 1000.0
         self.chance = random.Random(seed)
-        self.timing = timing or Timing()
+        self.timing = timing or SwimTiming()
         self.tick_s = tick_s
         self.loss = 0.0
         self.duplication = 0.0

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from p2pfs import config as configuration
 from p2pfs import errors
 from p2pfs.config import ROWS, Config, load, loading, new_secret, overruled, reloaded, to_ini, to_markdown
-from p2pfs.core.membership import Timing
+from p2pfs.core.swim.membership import SwimTiming
 
 ROOT = Path(__file__).parents[2]
 Write = Callable[[str], Path]
@@ -49,7 +49,7 @@ def test_committed_file_gives_the_defaults() -> None:
 
 
 def test_defaults_agree_with_those_of_membership() -> None:
-    repair, timing = Config().repair, Timing()
+    repair, timing = Config().repair, SwimTiming()
     assert (repair.probe_interval, repair.probe_timeout, repair.suspicion_min, repair.push_pull_interval) == (
         timing.probe_interval_s, timing.probe_timeout_s, timing.suspicion_min_s, timing.sync_interval_s
     )

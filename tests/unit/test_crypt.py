@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 from p2pfs.crypt import index, is_link, keys, segments, without_key
 from p2pfs.crypt.index import Row
 from p2pfs.crypt.links import Link
@@ -199,7 +199,7 @@ def test_ranges_equal_slices(size: int, data: st.DataObject) -> None:
 
 
 def test_more_than_tink_takes_is_refused() -> None:
-    most = segments.MOST_SEGMENTS * (SEGMENT_BYTES - TAG_BYTES) - HEADER_BYTES
+    most = segments.MAX_SEGMENTS * (SEGMENT_BYTES - TAG_BYTES) - HEADER_BYTES
     assert segments.plain_size(segments.sealed_size(most)) == most
     with pytest.raises(errors.Refused):
         segments.sealed_size(most + 1)

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, identify
-from p2pfs.core.directory import Entry, build_directory, build_symlink
-from p2pfs.core.profile import CHUNKERS, MIB, Profile, profile
+from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.profile import CHUNKERS, MIB, Profile, profile
 from tests.unit.core.dags import Blocks, add_file
 
 NOISE = random.Random(2).randbytes(5 * MIB + 77)
@@ -107,7 +107,7 @@ def test_an_error_of_the_caller_ends_it(tmp_path: Path, error: BaseException) ->
 
 SCRIPT = """
 import sys
-from p2pfs.core.profile import profile
+from p2pfs.core.ipld.profile import profile
 from p2pfs.identify import identify
 found = identify(sys.argv[1], profile(sys.argv[2]))
 banned = {"gevent", "cryptography", "xxhash"} & set(sys.modules)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import daemon, errors
-from p2pfs.setup import command, install, shared
+from p2pfs.setup import command, install, system_files
 
 PROGRAMS = Path("/opt/p2pfs/bin")
 
@@ -44,10 +44,10 @@ def test_it_is_there_for_one_user_and_goes_again(home: Path) -> None:
 
 
 def test_the_unit_runs_this_program_and_asks_of_a_users_systemd_what_it_can_do(home: Path) -> None:
-    text = shared.came_with()[shared.SERVICE].read_text()
-    unit = shared.unit(text, PROGRAMS / "p2pfs-node", is_mine=False)
+    text = system_files.came_with()[system_files.SERVICE].read_text()
+    unit = system_files.unit(text, PROGRAMS / "p2pfs-node", is_mine=False)
     assert "\nExecStart=/opt/p2pfs/bin/p2pfs-node -c /etc/p2pfs/node.ini\n" in unit and "\nUser=p2pfs\n" in unit
-    unit = shared.unit(text, Path("/a%b/p2pfs-node"), is_mine=True)
+    unit = system_files.unit(text, Path("/a%b/p2pfs-node"), is_mine=True)
     assert "\nExecStart=/a%%b/p2pfs-node -c %E/p2pfs/node.ini\n" in unit
     assert "\nExecReload=/a%%b/p2pfs-node -c %E/p2pfs/node.ini --check-config\n" in unit
     assert "User=" not in unit and "Protect" not in unit and unit.endswith("\nWantedBy=default.target\n")

@@ -16,7 +16,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kit.cluster import ROOT
+from devtools.harness.cluster import ROOT
 from p2pfs import logs
 
 log = logging.getLogger("p2pfs.test")

@@ -17,17 +17,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import config, errors
-from p2pfs.core.invitation import Token, format_token
+from p2pfs.core.auth.invitation import InvitationToken, format_token
 from p2pfs.node.members.identity import Identity, remind_of_id
+from p2pfs.setup import node_files as site_module
 from p2pfs.setup import s3
-from p2pfs.setup import site as site_module
-from p2pfs.setup.guest import Welcome, parse_welcome
 from p2pfs.setup.init import init
 from p2pfs.setup.join import _listen, join
+from p2pfs.setup.join_request import Welcome, parse_welcome
 
 SECRET = "s" * 40
 EXPIRES = 1_800_000_000
-TOKEN = Token("127.0.0.1:1", "0" * 32, EXPIRES, bytes(16))
+TOKEN = InvitationToken("127.0.0.1:1", "0" * 32, EXPIRES, bytes(16))
 GOOD = {"secrets": [SECRET, "t" * 40], "seeds": ["10.0.0.1:4801"], "options": {"cluster.replicas": "2"}}
 
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.client import tree_writer
-from p2pfs.client.tree_writer import TreeWriter
+from p2pfs.client.download import tree_writer
+from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.tree import MAX_TREE_DEPTH, Event, open_file, scan
 
 

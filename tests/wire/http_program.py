@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.doors import incoming, pouring, server
+from p2pfs.gateway.http import parser, streaming, server
 
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096
@@ -48,12 +48,12 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
         text = str(small.getsockname()[1]).encode()
     elif what == "limit":
         name, _, value = number.partition("/")
-        module = next(it for it in (pouring, incoming, server) if hasattr(it, name))
+        module = next(it for it in (streaming, parser, server) if hasattr(it, name))
         text = str(getattr(module, name)).encode()
         setattr(module, name, float(value))
     elif what in ("pour", "fail"):
         start_response("200 OK", [("Content-Length", number)])
-        return pouring.Content(content if what == "pour" else failing, 0, int(number))
+        return streaming.Content(content if what == "pour" else failing, 0, int(number))
     elif what == "stream":
         start_response("200 OK", [])
         return (failing if number == "fail" else content)(0, 3 * MIB)
@@ -66,13 +66,13 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
     return [text]
 
 
-incoming.HEAD_S = 1.0
+parser.HEAD_S = 1.0
 listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
-serving = server.Server(listener, application)
+serving = server.HttpServer(listener, application)
 serving.start()
-server.MOST_CONNECTIONS = 2
+server.MAX_CONNECTIONS = 2
 small = socket.create_server(("127.0.0.1", 0))
-server.Server(small, application).start()
+server.HttpServer(small, application).start()
 print(listener.getsockname()[1], flush=True)
 stopped = green.Event()
 green.on_signal(signal.SIGTERM, stopped.set)

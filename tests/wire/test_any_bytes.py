@@ -9,9 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core import rights, wire
-from p2pfs.core.rights import Right
-from p2pfs.core.wire import Line
+from p2pfs.core.auth import rights
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Server, Session
 from p2pfs.net.stream import Limits, Stream
 from p2pfs.net.tls import Party

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core import wire
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import wire
 from p2pfs.net.stream import Stream
 from tests.sockets import Script
 

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
 from p2pfs import errors
-from p2pfs.core import wire
-from p2pfs.core.wire import Line
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, listen, tls
 from p2pfs.net import server as server_module
 from p2pfs.net.connection import Connection, connect

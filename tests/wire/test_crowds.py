@@ -13,18 +13,18 @@ from typing import Any
 import pytest
 
 from p2pfs import errors, metrics
-from p2pfs.client import deadline as deadline_module
-from p2pfs.client import pool as pool_module
-from p2pfs.client.deadline import Deadline
-from p2pfs.client.pool import Pool
-from p2pfs.core import rights
-from p2pfs.core.wire import Line
-from p2pfs.net import doorman as doorman_module
+from p2pfs.client.rpc import deadline as deadline_module
+from p2pfs.client.rpc import pool as pool_module
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.pool import Pool
+from p2pfs.core.auth import rights
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net import connection_limits as doorman_module
 from p2pfs.net import listen as listen_module
 from p2pfs.net import server as server_module
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
-from p2pfs.net.doorman import Doorman, Stranger, host_of
+from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_of
 from p2pfs.net.server import Session
 from p2pfs.net.tls import Party
 from tests.sockets import IS_GREEN, Material, Running, Task, material, read_all, running
@@ -74,7 +74,7 @@ def test_silent_strangers_go_when_others_come(
 
 def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> None:
     ours, theirs = socket.socketpair()
-    stranger = Stranger(ours, "host")
+    stranger = UnauthenticatedClient(ours, "host")
 
     def prepare(plain: socket.socket) -> socket.socket:
         changed = socket.socket(fileno=plain.detach())  # as ssl does it
@@ -277,7 +277,7 @@ def sock() -> Iterator[socket.socket]:
 
 def test_who_waits_may_begin_again(sock: socket.socket) -> None:
     clock = Clock()
-    doorman = Doorman(100, clock)
+    doorman = ConnectionLimiter(100, clock)
     admitted = [doorman.admit(sock, "10.0.0.1") for _ in range(doorman_module.HANDSHAKES_AT_ONCE + 10)]
     assert admitted.count(None) == 10
     assert doorman.admit(sock, "10.0.0.2") is not None
@@ -287,7 +287,7 @@ def test_who_waits_may_begin_again(sock: socket.socket) -> None:
 
 
 def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> None:
-    doorman = Doorman(100, Clock())
+    doorman = ConnectionLimiter(100, Clock())
     for number in range(doorman_module.STRANGERS + 50):
         assert doorman.admit(sock, f"10.0.{number // 250}.{number % 250}") is not None
     assert len(doorman._strangers) == doorman_module.STRANGERS
@@ -295,7 +295,7 @@ def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> N
 
 
 def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None:
-    doorman = Doorman(100, Clock())
+    doorman = ConnectionLimiter(100, Clock())
     for number in range(3 * doorman_module.HOSTS):
         stranger = doorman.admit(sock, f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
         assert stranger is not None
@@ -305,7 +305,7 @@ def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None
 
 
 def test_seats_are_given_back(sock: socket.socket) -> None:
-    doorman = Doorman(2, Clock())
+    doorman = ConnectionLimiter(2, Clock())
     party = Party(MEMBER, "member", "10.0.0.1:5", rights.OF_MEMBER)
     with doorman.seat(party), pytest.raises(errors.Busy, match=r"10\.0\.0\.1 has 1 "), doorman.seat(party):
         pass
@@ -316,7 +316,7 @@ def test_seats_are_given_back(sock: socket.socket) -> None:
 
 def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socket.socket) -> None:
     """A hundred on one machine, each with its seven connections; and strangers with certificates take all the rest."""
-    doorman = Doorman(512, Clock())
+    doorman = ConnectionLimiter(512, Clock())
     members = {f"{number:032}": (f"10.0.0.1:{5000 + number}",) for number in range(100)}
     doorman.know(members)
     assert None not in [doorman.admit(sock, "10.0.0.1") for _ in range(700)]
@@ -338,7 +338,7 @@ def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socke
 
 
 def test_a_client_with_a_network_of_its_own_has_no_more_seats_than_one_with_an_address() -> None:
-    doorman = Doorman(512, Clock())
+    doorman = ConnectionLimiter(512, Clock())
     parties = [Party(MEMBER, "client", f"[2001:db8::{number:x}]:5", rights.OF_GUEST) for number in range(40)]
     most = doorman_module.CONNECTIONS_PER_MEMBER
     with contextlib.ExitStack() as stack:

@@ -17,17 +17,17 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from p2pfs import config, errors
-from p2pfs.core import wire
-from p2pfs.core.invitation import Token, format_token, parse_token, server_name
-from p2pfs.core.rights import Right
-from p2pfs.core.wire import Line
+from p2pfs.core.auth.invitation import InvitationToken, format_token, parse_token, server_name
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Session
+from p2pfs.node.handlers import join
 from p2pfs.node.members.invitations import Invitations
-from p2pfs.node.verbs import joining
-from p2pfs.setup import guest
-from p2pfs.setup.guest import ask
+from p2pfs.setup import join_request
+from p2pfs.setup.join_request import ask
 from tests.sockets import Material, Running, material, running
 
 SECRET = "a" * 64
@@ -74,7 +74,7 @@ def hosting(folder: Path, secret: str = SECRET) -> Iterator[Host]:
     invitations = Invitations(folder, clock)
     services = services_of(invitations, node.id, secret)
     handlers: dict[str, Callable[[Session, Line], None]] = {
-        **dict.fromkeys(wire.VERBS, reached), "JOIN": partial(joining.join, services),
+        **dict.fromkeys(wire.VERBS, reached), "JOIN": partial(join.join, services),
     }
     with running(folder, handlers, node=node, invited=invitations.context) as started:
         yield Host(started, invitations, clock, services)
@@ -93,7 +93,7 @@ def host(tmp_path: Path) -> Iterator[Host]:
 def guest_of(text: str, *, name: str | None = None, files: Material | None = None) -> Connection:
     """The connection of somebody who has a token, or claims to."""
     authority = certificates.derive_authority(text, certificates.INVITATION)
-    context = guest._context(authority) if files is None else tls.client_context(*files.files)
+    context = join_request._context(authority) if files is None else tls.client_context(*files.files)
     return connect(parse_token(text).address, context, 10.0, None, name=name or server_name(authority.id))
 
 
@@ -197,7 +197,7 @@ def test_it_is_used_up_before_the_secret_is_sent(host: Host, monkeypatch: pytest
             kept.append(True)
         raise errors.NoSpace("and here it dies")
 
-    monkeypatch.setattr(joining, "welcome", look)
+    monkeypatch.setattr(join, "welcome", look)
     with pytest.raises(errors.NoSpace):
         ask(parse_token(text), "b")
     assert kept == [True]
@@ -257,7 +257,7 @@ def test_and_so_is_one_who_does_not_look_at_the_nodes_certificate(host: Host, tm
 def test_without_the_name_a_guests_certificate_is_a_strangers(host: Host) -> None:
     text = host.invite()
     authority = certificates.derive_authority(text, certificates.INVITATION)
-    context = guest._context(authority)
+    context = join_request._context(authority)
     context.load_verify_locations(cadata=certificates.derive_authority(SECRET).pem.decode())
     for name in (None, "example.com", authority.id, server_name("a" * 31)):
         with contextlib.closing(connect(host.running.address, context, 10.0, None, name=name)) as connection, \
@@ -330,7 +330,7 @@ def test_the_right_to_join_is_for_guests_alone() -> None:
 
 def test_a_token_of_a_node_that_is_gone_is_unreachable() -> None:
     with pytest.raises(errors.Unreachable):
-        ask(Token("127.0.0.1:1", "0" * 32, 2_000_000_000, bytes(16)), "b")
+        ask(InvitationToken("127.0.0.1:1", "0" * 32, 2_000_000_000, bytes(16)), "b")
 
 
 def test_the_answer_is_json_with_these_fields(host: Host) -> None:

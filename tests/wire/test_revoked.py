@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.member import Member
-from p2pfs.core.wire import Line
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.swim.member import Member
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Session
-from p2pfs.node.members.hello import Caller
+from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peers import Peers
 from tests.sockets import Material, Running, Signal, Task, material, running
 

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core import wire, words
-from p2pfs.core.cid import CID
-from p2pfs.core.wire import Line
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import arguments, wire
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Server, Session
@@ -27,9 +27,9 @@ from tests.wire.test_any_bytes import ALL, BETWEEN_MEMBERS, READING, STORING
 
 MAY = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {BETWEEN_MEMBERS}"}
 """By role; without one it is a member. Written by hand, so that a change of the table shows."""
-WORDS: dict[words.Type, Any] = {
-    words.INT: 1, words.END: None, words.TEXT: "x", words.MODE: "check",
-    words.CID_WORD: CID(0x55, b"\x12\x20" + bytes(32)),
+WORDS: dict[arguments.Type, Any] = {
+    arguments.INT: 1, arguments.END: None, arguments.TEXT: "x", arguments.MODE: "check",
+    arguments.CID_WORD: CID(0x55, b"\x12\x20" + bytes(32)),
 }
 
 
@@ -118,7 +118,7 @@ def ask_as(uid: int, path: Path) -> list[str]:
     """What a process of another user is answered."""
     interpreter = shutil.which("python3", path="/usr/local/bin:/usr/bin:/bin") or sys.executable
     done = subprocess.run(
-        [interpreter, "-I", "-c", ASK_AS, str(path), str(uid), str(WORDS[words.CID_WORD])],
+        [interpreter, "-I", "-c", ASK_AS, str(path), str(uid), str(WORDS[arguments.CID_WORD])],
         capture_output=True, text=True, timeout=60, check=False, cwd="/",
     )
     assert done.returncode == 0, done.stderr

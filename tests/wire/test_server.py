@@ -18,14 +18,14 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors
-from p2pfs.core import wire
-from p2pfs.core.cid import CID
-from p2pfs.core.wire import Line
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect, split_address
 from p2pfs.net.server import Server, Session
 from p2pfs.net.stream import MAX_DESCRIPTORS, Limits
-from p2pfs.node.verbs import for_members
+from p2pfs.node.handlers import peer_requests
 from tests.sockets import SHORT, Running, Signal, Task, material, read_all, running, semaphore, spawn
 
 BLOCK = CID(0x55, b"\x12\x20" + bytes(32))
@@ -549,7 +549,7 @@ def test_draining_waits_for_no_connection_that_is_lent(node: Running, tmp_path: 
 
     peer = SimpleNamespace(borrowing=SimpleNamespace(offer=offer))
     services = cast(Any, SimpleNamespace(cluster=SimpleNamespace(peer=lambda id: peer)))
-    node.server.handlers["LEND"] = functools.partial(for_members.lend, services)
+    node.server.handlers["LEND"] = functools.partial(peer_requests.lend, services)
     with contextlib.closing(node.member(tmp_path / "m")) as lender:
         answer = Task(lender.request, "LEND")
         begun.wait()

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kit.cluster import Cluster
+from devtools.harness.cluster import Cluster
 
 PROTOCOL = Path(__file__).parents[2] / "docs" / "PROTOCOL.md"
 WAIT_S = 60.0

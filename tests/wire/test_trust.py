@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.wire import Line
+from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.server import Session

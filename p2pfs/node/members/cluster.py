@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable, Iterable
 
 from p2pfs import errors, metrics
-from p2pfs.core.member import STATES, Member
-from p2pfs.core.membership import Membership
 from p2pfs.core.placement import Candidate, Placement
+from p2pfs.core.swim.member import STATES, Member
+from p2pfs.core.swim.membership import Membership
 from p2pfs.node.members.peer import Peer
 from p2pfs.node.members.peers import Peers
 

@@ -1,6 +1,6 @@
 """Drives the membership table: probes, indirect probes, and push/pull.
 
-The rules are `core/membership.py`; here are only the connections and the clock.
+The rules are `core/swim/membership.py`; here are only the connections and the clock.
 """
 
 from __future__ import annotations
@@ -11,15 +11,18 @@ import time
 from collections.abc import Callable
 
 from p2pfs import errors, green
-from p2pfs.core import hlc, placement, revocation, wire
-from p2pfs.core.member import MAX_NEWS, MAX_ROWS, Member, news_from_wire, news_to_wire
-from p2pfs.core.membership import TICK_S, Change
+from p2pfs.core import placement
+from p2pfs.core.meta import hlc
+from p2pfs.core.protocol import wire
+from p2pfs.core.swim import revocation
+from p2pfs.core.swim.member import MAX_NEWS, MAX_ROWS, Member, news_from_wire, news_to_wire
+from p2pfs.core.swim.membership import TICK_S, MemberChange
 from p2pfs.net.connection import Connection
+from p2pfs.node.members.change_log import MemberChangeLog
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.doubles import Doubles
+from p2pfs.node.members.duplicate_id import DuplicateIdCheck
 from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, Peer
-from p2pfs.node.members.seeking import Seeking
-from p2pfs.node.members.telling import Telling
+from p2pfs.node.members.seeds import SeedDiscovery
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +46,7 @@ class Gossip:
         self,
         cluster: Cluster,
         seeds: tuple[str, ...],
-        on_change: Callable[[list[Change]], None],
+        on_change: Callable[[list[MemberChange]], None],
         on_clash: Callable[[errors.IdentityRefused], None],
         on_revoke: Callable[[], None],
     ) -> None:
@@ -51,12 +54,12 @@ class Gossip:
         self._on_change = on_change
         self._on_revoke = on_revoke
         self._group = green.Group("gossip")
-        self._doubles = Doubles(cluster, self._group, on_clash)
-        self._seeking = Seeking(cluster, seeds, self.say_all, self.hear_all)
+        self._doubles = DuplicateIdCheck(cluster, self._group, on_clash)
+        self._seeking = SeedDiscovery(cluster, seeds, self.say_all, self.hear_all)
         self._meetings = green.Group("meetings")
         self._exchanging = green.Semaphore(1)
         self._ahead_logged = -math.inf
-        self._telling = Telling()
+        self._telling = MemberChangeLog()
         self._due = math.inf
         """When the next tick should come."""
 
@@ -190,7 +193,7 @@ class Gossip:
         group.join(MESSAGE_S)
         group.close()
 
-    def _report(self, changes: list[Change]) -> None:
+    def _report(self, changes: list[MemberChange]) -> None:
         if not changes:
             return
         self.cluster.changed()

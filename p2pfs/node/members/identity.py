@@ -16,12 +16,12 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.config import Config, spellings
-from p2pfs.core import rights, tokens
+from p2pfs.core.auth import rights, tokens
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority, Key, PublicKey
-from p2pfs.node.members.own_secret import load_own_secret
-from p2pfs.private import require_private
-from p2pfs.store.files import is_data_dir, write_atomically
+from p2pfs.node.members.generated_secret import load_own_secret
+from p2pfs.secret_files import require_private
+from p2pfs.store.datadir import is_data_dir, write_atomically
 
 log = logging.getLogger(__name__)
 
@@ -109,7 +109,7 @@ class Identity:
             self.ends = {of: end for of, end in ends.items() if end is not None}
             """Unix time until which certificates in use are valid: `cluster`, and `https` if there is one."""
             self.token_keys = token_keys
-            """Of the tokens that are accepted (`core/tokens.py`); the first makes them."""
+            """Of the tokens that are accepted (`core/auth/tokens.py`); the first makes them."""
             self.sealing_keys = sealing_keys
             """For what only members may read; the first seals. None where the authority is the operator's."""
             self._issuers = frozenset(authority.name for authority in authorities) if authorities else None

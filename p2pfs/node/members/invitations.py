@@ -19,20 +19,20 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.invitation import CLUSTER_DIGITS, SECRET_BYTES, Token, format_token
+from p2pfs.core.auth.invitation import CLUSTER_DIGITS, SECRET_BYTES, InvitationToken, format_token
 from p2pfs.net import certificates, tls
 from p2pfs.node.members.identity import KEY
-from p2pfs.private import require_private
-from p2pfs.store.checksums import add_checksum, parse_checked
-from p2pfs.store.files import TEMP_ENDING, disk_error, write_atomically
+from p2pfs.secret_files import require_private
+from p2pfs.store.datadir import TEMP_ENDING, disk_error, write_atomically
+from p2pfs.store.json_checksum import add_checksum, parse_checked
 
 log = logging.getLogger(__name__)
 
 FOLDER = "invitations"
-MOST_OPEN = 64
+MAX_OPEN = 64
 LASTS_S = 3600.0
 """Unless something else is asked for."""
-LEAST_S, MOST_S = 60.0, 30 * 86400.0
+MIN_S, MAX_S = 60.0, 30 * 86400.0
 MAX_FILE = 16384
 _CERTIFICATE_END = "-----END CERTIFICATE-----\n"
 
@@ -96,7 +96,7 @@ class Invitations:
                     one = self._read(path)
                     if one.expires <= self._now() or one.cluster not in clusters:
                         path.unlink()
-                    elif len(found) < MOST_OPEN:
+                    elif len(found) < MAX_OPEN:
                         found[one.id] = one, self._context_of(one)
                 except (ValueError, RecursionError, OSError, errors.P2pfsError) as error:
                     log.warning("the invitation %s cannot be used: %s", path, error)
@@ -117,10 +117,10 @@ class Invitations:
     def invite(self, address: str, cluster: str, lasts_s: float, is_once: bool) -> tuple[str, Invitation]:
         """Open an invitation to this node's address, durably; its token, and what is kept. Raises Refused, NoSpace."""
         now = self._now()
-        if not LEAST_S <= lasts_s <= MOST_S:
+        if not MIN_S <= lasts_s <= MAX_S:
             raise errors.UsageError("an invitation lasts from 1 minute to 30 days")
         expires = int(now + lasts_s)
-        text = format_token(Token(address, cluster[:CLUSTER_DIGITS], expires, os.urandom(SECRET_BYTES)))
+        text = format_token(InvitationToken(address, cluster[:CLUSTER_DIGITS], expires, os.urandom(SECRET_BYTES)))
         authority = certificates.derive_authority(text, certificates.INVITATION)
         key = certificates.load_key(self._key.read_bytes())
         name = certificates.node_id_of(certificates.public_bytes(key))
@@ -131,8 +131,8 @@ class Invitations:
                 del self._open[id]
                 with contextlib.suppress(OSError):  # else the next start removes it
                     self._path(id).unlink()
-            if len(self._open) >= MOST_OPEN:
-                raise errors.Refused(f"{MOST_OPEN} invitations are open already; wait until one of them has expired")
+            if len(self._open) >= MAX_OPEN:
+                raise errors.Refused(f"{MAX_OPEN} invitations are open already; wait until one of them has expired")
             self._write(kept)
             self._open[kept.id] = kept, self._context_of(kept)
         return text, kept

@@ -12,15 +12,16 @@ from typing import TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.batcher import Batcher
-from p2pfs.core import batches, window
-from p2pfs.core.cid import CID
-from p2pfs.core.membership import Member
-from p2pfs.core.window import Window
+from p2pfs.core import peer_window
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.peer_window import Window
+from p2pfs.core.protocol import block_batch
+from p2pfs.core.swim.membership import Member
 from p2pfs.net.connection import Connection
-from p2pfs.node.members.hello import Caller, hello
-from p2pfs.node.members.lanes import Lane
-from p2pfs.node.members.lending import Borrowing
-from p2pfs.store.base import Outcome
+from p2pfs.node.members.connection_pool import ConnectionPool
+from p2pfs.node.members.handshake import Caller, hello
+from p2pfs.node.members.reverse_dial import ReverseConnections
+from p2pfs.store.blocks.base import Outcome
 
 T = TypeVar("T")
 SmallBlock = tuple[CID, bytes | memoryview]
@@ -28,7 +29,7 @@ Connect = Callable[[str, str | None, float], Connection]
 """To an address; who is there must have that id; so many seconds for TLS."""
 
 LANES = {"probe": 2, "catalog": 1, "ledger": 1, "learn": 1}
-"""Connections to one member, by lane; those of `bulk` follow its delay (`core/window.py`)."""
+"""Connections to one member, by lane; those of `bulk` follow its delay (`core/peer_window.py`)."""
 CONNECT_S = 3.0
 HANDSHAKE_S = 10.0
 """For TLS with a member that is met or probed, as long as it gives us: where many start together that takes a while,
@@ -38,7 +39,7 @@ BULK_ANSWER_S = 15.0
 AVOID_S = 5.0
 """How long bulk work prefers other members after a connection failed or a deadline passed: at first, then twice as
 long each time, until a block comes through."""
-AVOID_MOST_S = 60.0
+AVOID_MAX_S = 60.0
 TROUBLE_S = 60.0
 """How long people are told what a member did wrong."""
 LOST_MOST = 3
@@ -57,22 +58,22 @@ class Peer:
         self.member = member
         self._caller = caller
         self._connect = connect
-        self.borrowing = Borrowing()
+        self.borrowing = ReverseConnections()
         self.window = Window()
         """How many blocks travel at once, as the probes measure the way."""
         self._lanes = {
-            "probe": Lane(lambda: self._open(HANDSHAKE_S), LANES["probe"]),
-            "catalog": Lane(self._open, LANES["catalog"]),
-            "ledger": Lane(self._open, LANES["ledger"]),
-            "learn": Lane(self._open, LANES["learn"]),
-            "bulk": Lane(self._open, window.MOST, lambda: self.window.size),
+            "probe": ConnectionPool(lambda: self._open(HANDSHAKE_S), LANES["probe"]),
+            "catalog": ConnectionPool(self._open, LANES["catalog"]),
+            "ledger": ConnectionPool(self._open, LANES["ledger"]),
+            "learn": ConnectionPool(self._open, LANES["learn"]),
+            "bulk": ConnectionPool(self._open, peer_window.MOST, lambda: self.window.size),
         }
         self._renewals: Batcher[CID, bool] = Batcher(
             group, f"have-{member.name}", lambda cids: self.have("renew", cids), HAVE_BATCH
         )
         self._small_puts: Batcher[SmallBlock, int | None] = Batcher(
-            group, f"puts-{member.name}", self.put_lacking, batches.BYTES, PUTS_AT_ONCE,
-            weigh=lambda block: batches.weight(len(block[1])),
+            group, f"puts-{member.name}", self.put_lacking, block_batch.BYTES, PUTS_AT_ONCE,
+            weigh=lambda block: block_batch.weight(len(block[1])),
         )
         self.answer_s = 0.01
         """Moving average of the time that a block, or a message of small ones, takes."""
@@ -195,7 +196,7 @@ class Peer:
         """Make the block durable there; its age token when it is new, None when it was there. Raises NoSpace."""
         def put(connection: Connection) -> int | None:
             answer = connection.request("PUT", cid, body=data, first_byte_s=BULK_ANSWER_S)
-            outcome = batches.parse_outcome(answer)
+            outcome = block_batch.parse_outcome(answer)
             if isinstance(outcome, errors.P2pfsError):
                 raise outcome
             return outcome
@@ -204,11 +205,11 @@ class Peer:
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[Outcome]:
         """Make small blocks durable there, in one message; what became of each, as `BlockStore.put_many` has it."""
-        body = batches.pack(blocks)
+        body = block_batch.pack(blocks)
         answer = self._move(
             metrics.BLOCKS_SENT, len(blocks), lambda it: it.request("PUTS", body=body, first_byte_s=BULK_ANSWER_S)
         )
-        return batches.parse_outcomes(answer, len(blocks))
+        return block_batch.parse_outcomes(answer, len(blocks))
 
     def put_small(self, cid: CID, data: bytes) -> int | None:
         """As `has_renewed`, and as `put_block` if it is not; what waits meanwhile travels together."""
@@ -225,18 +226,18 @@ class Peer:
         return outcomes
 
     def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
-        """Those of up to `batches.MOST` small blocks that are there, unverified."""
-        body = batches.pack_cids(cids)
+        """Those of up to `block_batch.MOST` small blocks that are there, unverified."""
+        body = block_batch.pack_cids(cids)
         answer = self._move(
             metrics.BLOCKS_FETCHED, len(cids), lambda it: it.request("GETS", body=body, first_byte_s=BULK_ANSWER_S)
         )
-        return dict(batches.unpack(memoryview(answer)))
+        return dict(block_batch.unpack(memoryview(answer)))
 
     def avoid(self, why: str) -> None:
         """Prefer others for a while (`p2pfs-cli peers` says why), longer each time until a block comes through."""
         if not self.is_avoided:
             self.avoid_until = time.monotonic() + self._avoid_s
-            self._avoid_s = min(AVOID_MOST_S, 2 * self._avoid_s)
+            self._avoid_s = min(AVOID_MAX_S, 2 * self._avoid_s)
         self._note(why)
 
     def lost_to_a_hedge(self) -> None:
@@ -247,7 +248,7 @@ class Peer:
 
     def accuse(self, what: str) -> None:
         """It did something wrong, and not just late: avoid it for long."""
-        self.avoid_until = time.monotonic() + AVOID_MOST_S
+        self.avoid_until = time.monotonic() + AVOID_MAX_S
         self._note(what)
 
     def _note(self, what: str) -> None:
@@ -284,7 +285,7 @@ class Peer:
 
     def have(self, mode: str, cids: list[CID]) -> list[bool]:
         """Which of up to HAVE_BATCH blocks are there."""
-        body = batches.pack_cids(cids)
+        body = block_batch.pack_cids(cids)
         answer = self.call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_ANSWER_S))
         if len(answer) != len(cids):
             raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(answer)}")

@@ -6,10 +6,10 @@ import ssl
 from collections.abc import Callable
 
 from p2pfs import errors, green
-from p2pfs.core.membership import Member
+from p2pfs.core.swim.membership import Member
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.tls import Refusal
-from p2pfs.node.members.hello import Caller, Hello, hello
+from p2pfs.node.members.handshake import Caller, Hello, hello
 from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, Peer
 
 

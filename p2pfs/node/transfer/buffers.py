@@ -23,11 +23,11 @@ import weakref
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green
-from p2pfs.core import wire
-from p2pfs.store import direct
+from p2pfs.core.protocol import wire
+from p2pfs.store.blocks import direct_io
 
 SMALL = wire.MAX_SMALL
-"""Blocks up to this size need no buffer of a pool: they are ordinary bytes, counted by a `Room`."""
+"""Blocks up to this size need no buffer of a pool: they are ordinary bytes, counted by a `BufferBudget`."""
 WANT_S = 1.0
 """How often who waits for a buffer asks those to let go who could."""
 
@@ -139,7 +139,7 @@ class BufferPool(Turns):
         if not self._enter(wait_s, check):
             raise errors.Busy(f"all {self.count} {self.name} buffers were in use for {wait_s:g} s; see [node] buffers")
         try:
-            return direct.buffer_in(self._free.pop()) if self._free else direct.new_buffer()
+            return direct_io.buffer_in(self._free.pop()) if self._free else direct_io.new_buffer()
         except OSError as error:
             self._leave()
             raise errors.Busy(f"no memory for one of {self.count} {self.name} buffers: {error.strerror}") from error
@@ -189,7 +189,7 @@ class Portion(Turns):
         self._leave()
 
 
-class Room:
+class BufferBudget:
     """For so many things at once, which are so big together; one alone may be bigger. First come, first served."""
 
     def __init__(self, count: int, size: int) -> None:

@@ -7,13 +7,14 @@ import logging
 from collections.abc import Callable
 
 from p2pfs import errors, green
-from p2pfs.core import multihash, wire
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld import multihash
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import wire
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.peer import Peer
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.hunt import SEARCH_AT_ONCE, Hunt
-from p2pfs.node.transfer.local import LocalStore
+from p2pfs.node.transfer.hedged_read import SEARCH_AT_ONCE, HedgedRead
+from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)
 
@@ -97,7 +98,7 @@ class Fetcher:
             log.info("a fetched block is not kept here: %s", error)
 
     def _from_peers(self, cid: CID, view: memoryview, was_here: bool) -> int:
-        return Hunt(self._local, self._cluster, self._buffers, self._copies(), cid).run(self._group, view, was_here)
+        return HedgedRead(self._local, self._cluster, self._buffers, self._copies(), cid).run(self._group, view, was_here)
 
     def holders(self, cids: list[CID], mode: str = "check") -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
         """For each of up to HAVE_BATCH blocks the ids of all members that say to have it; and who did not answer.

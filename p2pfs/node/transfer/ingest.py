@@ -12,18 +12,18 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.directory import Entry, build_directory, build_symlink
-from p2pfs.core.layout import INLINE_BYTES, BalancedLayout, Block, Link, small_file
-from p2pfs.core.multihash import multihash
-from p2pfs.core.profile import Profile
+from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, Link, small_file
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.multihash import multihash
+from p2pfs.core.ipld.profile import Profile
 from p2pfs.node.transfer.buffers import SMALL, BufferPool
-from p2pfs.node.transfer.bundling import Bundler, Small
-from p2pfs.node.transfer.local import LocalStore
-from p2pfs.node.transfer.place import Copies, Expectation, Placer
+from p2pfs.node.transfer.leases import MAX_S
+from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
-from p2pfs.node.transfer.renewing import MOST_S
-from p2pfs.store.jobs import Taken
+from p2pfs.node.transfer.replicate import Copies, Expectation, Replicator
+from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
+from p2pfs.store.blocks.jobs import Taken
 
 REMEMBERED = 65536
 """How many new blocks a store remembers, to take them back if it fails for want of room (64 GiB of leaves)."""
@@ -34,8 +34,8 @@ class Ingest(Work):
     """One STORE or IMPORT in progress. Not visible to anybody before its pin is made, which is the caller's job."""
 
     def __init__(
-        self, local: LocalStore, placer: Placer, buffers: BufferPool, profile: Profile,
-        wanted: int, quorum: Callable[[], int], is_dry: bool = False, renew_s: Callable[[], float] = lambda: MOST_S,
+        self, local: LocalStore, placer: Replicator, buffers: BufferPool, profile: Profile,
+        wanted: int, quorum: Callable[[], int], is_dry: bool = False, renew_s: Callable[[], float] = lambda: MAX_S,
         expected: Expectation | None = None,
     ) -> None:
         """`quorum`: that of a store which begins now; `renew_s`: how often what was placed is made young again."""
@@ -56,12 +56,12 @@ class Ingest(Work):
         self._is_mine: Callable[[bytes], bool] = (lambda _: False) if is_dry else placer.is_mine(wanted)
         """Should this node hold a block?"""
         self._group = green.Group("ingest", self.fail)
-        self._small = Bundler(self.spawn, self._place_together)
+        self._small = SmallWriteBatcher(self.spawn, self._place_together)
         self._written: dict[str, list[tuple[CID, int]]] = {}
         self._is_kept = False
         self._sources: list[int] = []
         self.left_out: list[dict[str, str]] = []
-        """What a client is told of files that are not stored as they should be: the fields of `core.choice.LeftOut`."""
+        """What a client is told of files that are not stored as they should be: the fields of `core.file_selection.LeftOut`."""
         self._expected = expected or Expectation()
         self._renewal = placer.renewal(wanted, renew_s, self.fail)
 
@@ -160,7 +160,7 @@ class Ingest(Work):
 
     # --- what is small -------------------------------------------------------------------------------
 
-    def _place_together(self, bundle: Sequence[Small]) -> list[CID]:
+    def _place_together(self, bundle: Sequence[SmallBlock]) -> list[CID]:
         """As `place`, for many; their names."""
         self.check()
         cids = self.local.run(_names, bundle, self.profile.hash_code)
@@ -181,7 +181,7 @@ class Ingest(Work):
         return cids
 
     def _add(self, data: bytes, cid: CID | None, then: Callable[[CID], None]) -> None:
-        self._small.add(Small(data, cid, then))
+        self._small.add(SmallBlock(data, cid, then))
         self.check()
 
     def place_branches(self, blocks: list[Block]) -> None:
@@ -293,7 +293,7 @@ class Ingest(Work):
             os.close(self._sources.pop())
 
 
-def _names(bundle: Sequence[Small], hash_code: int) -> list[CID]:
+def _names(bundle: Sequence[SmallBlock], hash_code: int) -> list[CID]:
     return [small.cid or CID(RAW, multihash(hash_code, small.data)) for small in bundle]
 
 

@@ -10,12 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.layout import INLINE_BYTES, BalancedLayout, Block, Link, small_file
-from p2pfs.core.multihash import of_zeros
-from p2pfs.core.sha256 import sha256
+from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, Link, small_file
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import of_zeros
+from p2pfs.core.ipld.sha256 import sha256
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.store.jobs import ZEROS, Taken, read_range
+from p2pfs.store.blocks.jobs import ZEROS, Taken, read_range
 from p2pfs.tree import Unread
 
 ZEROS_AT_ONCE = 256

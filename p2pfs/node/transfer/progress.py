@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core import wire
+from p2pfs.core.protocol import wire
 from p2pfs.net.server import Session
 
 PROGRESS_S = 0.5

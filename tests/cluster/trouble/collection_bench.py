@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from kit.cluster import Cluster, Node
+from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 
 KIB = 1024

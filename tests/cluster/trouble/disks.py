@@ -7,12 +7,12 @@ import random
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from kit.cluster import Node
-from kit.truth import Disk, Truth, count_root
+from devtools.harness.cluster import Node
+from devtools.harness.disk_census import Disk, Truth, count_root
 from p2pfs import Client, errors
 from p2pfs.client.answers import Peer
-from p2pfs.core.cid import CID
-from p2pfs.core.multihash import Multihash, shard_of
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import Candidate, Placement
 
 MIB = 1024 * 1024

@@ -11,14 +11,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-from kit.cluster import Cluster, wait_until
-from p2pfs.core import batches, wire
-from p2pfs.core.cid import CID
+from devtools.harness.cluster import Cluster, wait_until
 from p2pfs.core.health import Figures
-from p2pfs.core.member import Member, news_from_wire, news_to_wire
-from p2pfs.core.multihash import Multihash
-from p2pfs.core.pins import BUCKETS
-from p2pfs.core.wire import Line
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.core.meta.pins import BUCKETS
+from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.swim.member import Member, news_from_wire, news_to_wire
 from p2pfs.net import tls
 from p2pfs.net.connection import connect
 from p2pfs.net.server import Session
@@ -127,15 +127,15 @@ def _get(fake: FakeMember, session: Session, line: Line) -> None:
 
 def _puts(fake: FakeMember, session: Session, line: Line) -> None:
     lines = []
-    for cid, data in batches.unpack(memoryview(session.body())):
+    for cid, data in block_batch.unpack(memoryview(session.body())):
         lines.append(b"old" if cid.multihash in fake.blocks else b"new 1")
         fake.blocks[cid.multihash] = bytes(data)
     session.reply(b"\n".join(lines))
 
 
 def _gets(fake: FakeMember, session: Session, line: Line) -> None:
-    cids = batches.unpack_cids(session.body(), batches.MOST)
-    session.reply(batches.pack((cid, fake.blocks[cid.multihash]) for cid in cids if cid.multihash in fake.blocks))
+    cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
+    session.reply(block_batch.pack((cid, fake.blocks[cid.multihash]) for cid in cids if cid.multihash in fake.blocks))
 
 
 def _json(value: Any) -> Behaviour:
@@ -210,8 +210,8 @@ def wrong_bytes(fake: FakeMember, session: Session, line: Line) -> None:
 
 def wrong_small_bytes(fake: FakeMember, session: Session, line: Line) -> None:
     """Answer GETS with blocks of the right length and with other bytes."""
-    cids = [cid for cid in batches.unpack_cids(session.body(), batches.MOST) if cid.multihash in fake.blocks]
-    session.reply(batches.pack((cid, bytes(len(fake.blocks[cid.multihash]))) for cid in cids))
+    cids = [cid for cid in block_batch.unpack_cids(session.body(), block_batch.MOST) if cid.multihash in fake.blocks]
+    session.reply(block_batch.pack((cid, bytes(len(fake.blocks[cid.multihash]))) for cid in cids))
 
 
 def garbage(fake: FakeMember, session: Session, line: Line) -> None:
@@ -228,7 +228,7 @@ def claim(fake: FakeMember, session: Session, line: Line) -> None:
 
 def pretend_small(fake: FakeMember, session: Session, line: Line) -> None:
     """Answer PUTS: all were here already; and keep none."""
-    session.reply(b"\n".join(b"old" for _ in batches.unpack(memoryview(session.body()))))
+    session.reply(b"\n".join(b"old" for _ in block_batch.unpack(memoryview(session.body()))))
 
 
 def pretend(fake: FakeMember, session: Session, line: Line) -> None:

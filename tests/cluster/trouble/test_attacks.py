@@ -1,6 +1,6 @@
 """A node that strangers and members attack: others are served, limits hold, and nothing of it stays behind.
 
-How much slower others are is `python -m kit.bench attack`.
+How much slower others are is `python -m devtools.bench attack`.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from kit.attacks import ATTACKS, under_attack
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.attacks import ATTACKS, under_attack
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core import wire
-from p2pfs.core.wire import Line
-from p2pfs.net.doorman import CONNECTIONS_PER_MEMBER, STRANGERS_PER_HOST
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER, STRANGERS_PER_HOST
 from p2pfs.net.server import Session
 from tests.cluster.trouble.fake_member import FakeMember
 

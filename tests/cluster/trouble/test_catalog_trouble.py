@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 
 
 def store(node: Node, folder: Path, name: str) -> Path:

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from kit.chaos.__main__ import Chaos, parse
-from kit.chaos.faults import ALL, DAMAGE, damage, lanes
-from kit.chaos.fork import OBJECTS
-from p2pfs.core.keepers_choice import wanted_keepers
+from devtools.chaos.__main__ import Chaos, parse
+from devtools.chaos.faults import ALL, DAMAGE, damage, lanes
+from devtools.chaos.fork import OBJECTS
+from p2pfs.core.raft.voter_selection import wanted_keepers
 
 SEED = 4
 

@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from kit import truth
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness import disk_census
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
-from p2pfs.core import car
-from p2pfs.core.cid import CID, DAG_PB
-from p2pfs.core.multihash import Multihash, digest_of
+from p2pfs.core.ipld import car
+from p2pfs.core.ipld.cid import CID, DAG_PB
+from p2pfs.core.ipld.multihash import Multihash, digest_of
 
 KIB = 1024
 HOUR_S = 3600
@@ -46,7 +46,7 @@ def store(node: Node, folder: Path, name: str, size: int = 700 * KIB) -> Path:
 
 
 def disk(node: Node) -> dict[Multihash, Path]:
-    return truth.Truth().disk(node.data_dir).blocks
+    return disk_census.Truth().disk(node.data_dir).blocks
 
 
 def plant(node: Node, count: int) -> dict[str, int]:
@@ -190,7 +190,7 @@ def test_a_node_without_room_for_a_pin_keeps_its_blocks_and_says_so_everywhere(t
         store(a, tmp_path, "first")
         wait_until(lambda: len(c.json("ls")) == 1, 60, "the pin is everywhere")
         path = store(a, tmp_path, "second")
-        blocks = wanted_of([truth.Truth().disk(a.data_dir)], a.json("stat", "second")[0])
+        blocks = wanted_of([disk_census.Truth().disk(a.data_dir)], a.json("stat", "second")[0])
         wait_until(lambda: disk(c).keys() >= blocks, 60, "the third copy is there")
         assert len(c.json("ls")) == 1
         planted = plant(a, 1)
@@ -217,13 +217,13 @@ def test_what_a_restore_or_a_partial_car_finds_in_one_copy_has_two_when_it_is_ac
         a, b = cluster
         path = store(a, tmp_path, "thin", 4 * 256 * KIB)
         root = CID.parse(a.json("stat", "thin")[0]["cid"])
-        blocks = wanted_of([truth.Truth().disk(a.data_dir)], a.json("stat", "thin")[0])
+        blocks = wanted_of([disk_census.Truth().disk(a.data_dir)], a.json("stat", "thin")[0])
         a.cli("export", "thin", "-o", str(tmp_path / "whole.car"))
         leave_branches_only(tmp_path / "whole.car", tmp_path / "part.car")
 
         def take_away_one_copy_each() -> None:
             a.cli("rm", str(root))
-            leaves = sorted(truth.count_root([truth.Truth().disk(a.data_dir)], root).leaves)
+            leaves = sorted(disk_census.count_root([disk_census.Truth().disk(a.data_dir)], root).leaves)
             for node, gone in ((a, leaves[:2]), (b, leaves[2:])):
                 for block in gone:
                     disk(node)[block].unlink()
@@ -265,7 +265,7 @@ def test_what_was_collected_cannot_be_restored_and_that_is_said(tmp_path: Path) 
         def is_gone() -> bool:
             for node in cluster:
                 gc(node)
-            disks = [truth.Truth().disk(node.data_dir) for node in cluster]
+            disks = [disk_census.Truth().disk(node.data_dir) for node in cluster]
             return {block for found in disks for block in found.blocks} == wanted_of(disks, b.json("stat", "other")[0])
 
         wait_until(is_gone, 60, "the blocks of the other file are all there is")
@@ -276,8 +276,8 @@ def test_what_was_collected_cannot_be_restored_and_that_is_said(tmp_path: Path) 
         assert_equal(b, other)
 
 
-def wanted_of(disks: list[truth.Disk], row: dict[str, Any]) -> set[Multihash]:
-    root = truth.count_root(disks, CID.parse(row["cid"]))
+def wanted_of(disks: list[disk_census.Disk], row: dict[str, Any]) -> set[Multihash]:
+    root = disk_census.count_root(disks, CID.parse(row["cid"]))
     return {*root.leaves, *root.branches}
 
 

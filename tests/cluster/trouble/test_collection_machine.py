@@ -31,11 +31,11 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 
-from kit import truth
-from kit.cluster import Node, wait_until
+from devtools.harness import disk_census
+from devtools.harness.cluster import Node, wait_until
 from p2pfs import errors
 from p2pfs.client.answers import Stored
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 from tests.cluster.trouble.collection_bench import (
     COPIES,
     FILES,
@@ -368,8 +368,8 @@ class Machine(RuleBasedStateMachine):
             with client(node) as user:
                 user.audit(wait=True)
                 user.gc()
-        disks = [truth.Truth().disk(node.data_dir) for node in self.cluster]
-        roots = [truth.count_root(disks, pin.cid) for pin in self.pins.values() if pin.is_live]
+        disks = [disk_census.Truth().disk(node.data_dir) for node in self.cluster]
+        roots = [disk_census.count_root(disks, pin.cid) for pin in self.pins.values() if pin.is_live]
         assert not any(disk.bad or disk.foreign for disk in disks)
         assert not any(root.lost for root in roots)
         is_whole = all(

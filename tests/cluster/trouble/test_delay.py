@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from kit.bench.__main__ import main
-from kit.bench.delay import PORT, distances, far
-from kit.cluster import Node, wait_until
-from kit.processes import MIB
-from p2pfs.core.window import LEAST
+from devtools.bench.__main__ import main
+from devtools.bench.delay import PORT, distances, far
+from devtools.harness.cluster import Node, wait_until
+from devtools.harness.processes import MIB
+from p2pfs.core.peer_window import LEAST
 from p2pfs.node.members.peer import LANES
 
 ROUND_TRIP_S = 0.06

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from kit import warm
-from kit.cluster import CLI, Cluster, Node
-from p2pfs.core import car, unixfs
+from devtools.harness import forkserver
+from devtools.harness.cluster import CLI, Cluster, Node
+from p2pfs.core.ipld import car, unixfs
 from tests.unit.core.dags import file_node, raw
 from tests.unit.core.dags import node as dag_node
 
@@ -42,7 +42,7 @@ def take(node: Node, name: str) -> subprocess.CompletedProcess[str]:
 
 def cat(node: Node, ref: str, *options: str) -> bytes:
     """A file's bytes."""
-    done = warm.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=SECONDS)
+    done = forkserver.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=SECONDS)
     done.check_returncode()
     return done.stdout
 

@@ -13,10 +13,10 @@ from typing import NamedTuple
 
 import pytest
 
-from kit.cluster import CLI, Cluster, Node
-from p2pfs.core import car, hamt, unixfs, varint
-from p2pfs.core.cid import CID
-from p2pfs.core.layout import Block
+from devtools.harness.cluster import CLI, Cluster, Node
+from p2pfs.core.ipld import car, hamt, unixfs, varint
+from p2pfs.core.ipld.balanced import Block
+from p2pfs.core.ipld.cid import CID
 from tests.unit.core.dags import node as dag_node
 from tests.unit.core.dags import raw
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from tests.cluster.trouble import fake_member as fakes
 from tests.cluster.trouble.fake_member import FakeMember

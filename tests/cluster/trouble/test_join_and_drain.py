@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import errors
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 from tests.cluster.trouble.disks import (
     MIB,
     above,

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, free_port, wait_until
-from p2pfs.core.invitation import PREFIX, format_token, parse_token
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from p2pfs.core.auth.invitation import PREFIX, format_token, parse_token
 from p2pfs.net import certificates
 from tests.sockets import material
 
@@ -165,9 +165,9 @@ def test_without_a_way_to_the_node_it_is_7(tmp_path: Path) -> None:
 
 
 def _any_token() -> str:
-    from p2pfs.core.invitation import Token
+    from p2pfs.core.auth.invitation import InvitationToken
 
-    return format_token(Token("127.0.0.1:1", "0" * 32, 4_000_000_000, bytes(16)))
+    return format_token(InvitationToken("127.0.0.1:1", "0" * 32, 4_000_000_000, bytes(16)))
 
 
 def test_a_node_alone_becomes_the_first_of_a_cluster(tmp_path: Path) -> None:

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
-from kit.raft import await_voters, copy_data, is_healthy, leader, reasons, s3, slow_syncs, with_s3
-from kit.s3 import make_key
-from p2pfs.core.ledger import Change, Place
-from p2pfs.core.ledger_dump import DIGEST_MASK, checksum
-from p2pfs.doors.node import Node as Gateway
-from p2pfs.store.ledger_schema import with_checksum
+from devtools.harness.cluster import Cluster, Node, wait_until
+from devtools.harness.raft import await_voters, copy_data, is_healthy, leader, reasons, s3, slow_syncs, with_s3
+from devtools.harness.s3 import make_key
+from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.core.meta.ledger_dump import DIGEST_MASK, checksum
+from p2pfs.gateway.common.node_client import NodeClient as Gateway
+from p2pfs.store.meta.ledger_schema import with_checksum
 from tests.cluster.trouble.test_full_disks import fill, small_disk
 
 PAGE = 4096
@@ -267,7 +267,7 @@ def test_a_new_node_answers_nothing_from_the_first_pages_of_the_ledger(tmp_path:
     with bucket(cluster, 0) as (node,), contextlib.closing(Cluster(tmp_path, 0)) as later:
         with Gateway(str(node.control)) as gateway:
             for number in range(50):  # more than the log keeps, and some pages of what it still has
-                rows = [(Place("filler", "", f"{number}.{it}"), json.dumps({"x": "x" * 10_000})) for it in range(20)]
+                rows = [(RowKey("filler", "", f"{number}.{it}"), json.dumps({"x": "x" * 10_000})) for it in range(20)]
                 gateway.change(Change(tuple(rows)))
         put(node, {"key0": body(0)})
         later.nodes.append(late.start())

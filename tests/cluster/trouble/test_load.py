@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from kit.bench.bench import cli
-from kit.cluster import Cluster
+from devtools.bench.bench import cli
+from devtools.harness.cluster import Cluster
 
 MIB = 1024 * 1024
 LOAD_S = 60.0

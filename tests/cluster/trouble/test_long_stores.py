@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from kit.cluster import CLI, Cluster, Node, wait_until
+from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 
 MIB = 1024 * 1024
 GRACE_S = 8.0

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import CLI, Cluster, Node, wait_until
+from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 
 MIB = 1024 * 1024
 SIZE_MIB = 300

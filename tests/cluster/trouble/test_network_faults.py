@@ -17,11 +17,11 @@ from pathlib import Path
 
 import pytest
 
-from kit.chaos.faults import Faults, Step
-from kit.chaos.world import World
-from kit.cluster import wait_until
-from kit.network import Network
-from kit.truth import Truth
+from devtools.chaos.faults import Faults, Step
+from devtools.chaos.world import World
+from devtools.harness.cluster import wait_until
+from devtools.harness.disk_census import Truth
+from devtools.harness.network import Network
 
 CLONE_NEWNET = 0x40000000
 DELAY_S = 0.15

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
-from kit.cluster import CONFIG, Cluster, free_port, wait_until
+from devtools.harness.cluster import CONFIG, Cluster, free_port, wait_until
 
 
 def test_seeds_on_one_node_bring_all_together_after_a_reload(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from kit.cluster import CLI, Cluster, Node, wait_until
+from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs.daemon import DESCRIPTORS
 
 MIB = 1024 * 1024

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, wait_until
+from devtools.harness.cluster import Cluster, wait_until
 
 MIB = 1024 * 1024
 SPACE = f"p2pfs-{secrets.token_hex(3)}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kit.cluster import Cluster, wait_until
+from devtools.harness.cluster import Cluster, wait_until
 
 
 def test_a_node_with_an_only_copy_is_needed_until_the_pin_is_raised(cluster: Cluster, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from kit.cluster import CLI, Cluster, Node, wait_until
+from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 
 
 def doctor(cluster: Cluster, number: int = 0) -> tuple[int, dict[str, Any]]:

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, free_port, wait_until
-from kit.s3 import make_key
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from devtools.harness.s3 import make_key
 from p2pfs import Client
-from p2pfs.core import glance
-from p2pfs.doors.node import Node as GatewayClient
+from p2pfs.core import stats
+from p2pfs.gateway.common.node_client import NodeClient as GatewayClient
 
 WAIT_S = 90.0
 SHORTAGE = "2 of 3 replicas, and no node for a third: bring back node-c, or add a node"
@@ -43,7 +43,7 @@ def check_every_view_tells_of_the_shortage(node: Node) -> None:
     with GatewayClient(str(node.control)) as client:
         room = client.room()
         assert room.copies == 2 and room.fits > 1_000_000
-        assert glance.WHOLE not in client.shards()
+        assert stats.WHOLE not in client.shards()
     for words in ["status"], ["top"], ["df"], ["explain", "file"]:
         text = node.cli(*words, check=False).stdout
         assert SHORTAGE in text and not re.search("to go|taken over|all with their|nothing to do", text), text

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, wait_until
-from kit.truth import Truth
+from devtools.harness.cluster import Cluster, wait_until
+from devtools.harness.disk_census import Truth
 from tests.cluster.trouble.disks import (
     MIB,
     above,

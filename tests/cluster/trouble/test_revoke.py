@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core import wire
-from p2pfs.core.cid import CID
-from p2pfs.core.member import Member, news_to_wire
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol import wire
+from p2pfs.core.swim.member import Member, news_to_wire
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.client import pool
+from p2pfs.client.rpc import pool
 from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 from tests.sockets import material

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 
 DAY_S = 86_400

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import NODE, Cluster, Node, run, wait_until
+from devtools.harness.cluster import NODE, Cluster, Node, run, wait_until
 from p2pfs import Client, errors
 from p2pfs.net import tls
 from p2pfs.net.connection import split_address
@@ -29,7 +29,7 @@ BAD = "too-short-for-a-secret-" + secrets.token_hex(2)
 CRASHES = """
 import p2pfs.patched, runpy, sys
 sys.argv = sys.argv[2:]
-from p2pfs.node.verbs import handlers
+from p2pfs.node.handlers import handlers
 
 def crash(services, session, line):
     secret = services.config.secrets[0]

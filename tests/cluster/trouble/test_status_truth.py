@@ -1,4 +1,4 @@
-"""What `status` and `explain` say, against a census that is taken by walking the disks (kit.truth)."""
+"""What `status` and `explain` say, against a census that is taken by walking the disks (devtools.harness.disk_census)."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kit import truth
-from kit.cluster import Cluster, Node, wait_until
+from devtools.harness import disk_census
+from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.client.reports import Status
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 
 KIB = 1024
 PATIENCE_S = 60.0
@@ -58,11 +58,11 @@ class Census(NamedTuple):
 
 def census(cluster: Cluster, kept: Sequence[Kept]) -> Census:
     """What the disks of the nodes that run hold of these files, whose blocks all differ."""
-    everywhere = [truth.Truth().disk(node.data_dir) for node in cluster]
-    reached = [truth.Truth().disk(node.data_dir) for node in cluster.running()]
+    everywhere = [disk_census.Truth().disk(node.data_dir) for node in cluster]
+    reached = [disk_census.Truth().disk(node.data_dir) for node in cluster.running()]
     rows: list[tuple[int, int, int]] = []
     for file in kept:
-        root = truth.count_root(everywhere, file.cid)
+        root = disk_census.count_root(everywhere, file.cid)
         for block in (*root.branches, *root.leaves):
             sizes = [disk.blocks[block].stat().st_size for disk in everywhere if block in disk.blocks]
             rows.append((sizes[0], sum(block in disk.blocks for disk in reached), file.copies))
@@ -119,7 +119,7 @@ def explained(node: Node, kept: Kept) -> tuple[dict[str, set[str]], dict[str, An
 
 
 def on_disks(nodes: Sequence[Node], cids: Sequence[str]) -> dict[str, set[str]]:
-    disks = [truth.Truth().disk(node.data_dir) for node in nodes]
+    disks = [disk_census.Truth().disk(node.data_dir) for node in nodes]
     return {cid: {disk.name for disk in disks if CID.parse(cid).multihash in disk.blocks} for cid in cids}
 
 
@@ -184,7 +184,7 @@ def test_lost_names_the_pin_and_the_bytes_until_it_is_stored_again(cluster: Clus
     live = census(cluster, [hurt, whole]).live
     holders, _ = explained(a, hurt)
     victim = next(cid for cid, names in holders.items() if len(names) == 2)
-    files = [truth.Truth().disk(node.data_dir).blocks.get(CID.parse(victim).multihash) for node in cluster]
+    files = [disk_census.Truth().disk(node.data_dir).blocks.get(CID.parse(victim).multihash) for node in cluster]
     size = next(path.stat().st_size for path in files if path)
     for path in files:
         if path:

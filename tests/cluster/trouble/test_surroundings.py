@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import Cluster, Node, clean_environment
+from devtools.harness.cluster import Cluster, Node, clean_environment
 
 OLD_LOCALE = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0"}
 """As a locale of Latin-1 would be, which few machines have to test with: file names are not UTF-8."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kit.cluster import Cluster, free_port, wait_until
+from devtools.harness.cluster import Cluster, free_port, wait_until
 
 
 def test_a_member_that_nobody_can_dial_is_a_full_member(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import CLI, Cluster, wait_until
+from devtools.harness.cluster import CLI, Cluster, wait_until
 
 STRICT = {"PYTHONWARNINGS": "error", "PYTHONDEVMODE": "1"}
 """As `python -W error -X dev`, for the processes that a process starts, too."""

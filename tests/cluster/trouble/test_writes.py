@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from kit.cluster import CLI, Node, wait_until
+from devtools.harness.cluster import CLI, Node, wait_until
 
 OPENS = "open,openat,openat2,creat"
 CHANGES = "mkdir,mkdirat,rmdir,rename,renameat,renameat2,link,linkat,symlink,symlinkat,unlink,unlinkat,truncate," \

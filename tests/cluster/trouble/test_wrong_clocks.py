@@ -10,10 +10,10 @@ from unittest import mock
 
 import pytest
 
-from kit import clocks
-from kit.clocks import DAY_S, ShiftedClock
-from kit.cluster import Cluster, Node, free_port, wait_until
-from kit.s3 import Answer, Door, make_key
+from devtools.harness import clocks
+from devtools.harness.clocks import DAY_S, ShiftedClock
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from devtools.harness.s3 import Answer, S3Client, make_key
 
 pytestmark = pytest.mark.skipif(clocks.LIBRARY is None, reason="libfaketime is not installed")
 
@@ -33,7 +33,7 @@ class Member:
     def __init__(self, node: Node) -> None:
         self.node, self.clock, port = node, ShiftedClock(node), free_port()
         node.options["s3.listen"] = f"127.0.0.1:{port}"
-        self._client = Door([port])
+        self._client = S3Client([port])
 
     def s3(self, method: str, path: str, body: bytes = b"", headers: Mapping[str, str] = {}, **query: str) -> Answer:
         with mock.patch("time.gmtime", return_value=time.gmtime(time.time() + self.clock.ahead_s)):

@@ -10,12 +10,12 @@ from typing import Any, cast
 
 import pytest
 
-from p2pfs.core.member import Member
-from p2pfs.core.membership import Membership, Timing
+from p2pfs.core.swim.member import Member
+from p2pfs.core.swim.membership import Membership, SwimTiming
 from p2pfs.node.members.cluster import Cluster
-from p2pfs.node.members.hello import Caller
+from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peers import Peers
-from p2pfs.node.upkeep.collecting import Collection
+from p2pfs.node.repair.garbage_collection import GarbageCollector
 
 
 class NoCatalog:
@@ -36,12 +36,12 @@ def no_connection() -> ssl.SSLContext:
 
 
 def cluster_of_one(seeks_others: bool) -> Cluster:
-    membership = Membership(Member("me", "me", ("127.0.0.1:1",)), Timing(), random.Random(1))
+    membership = Membership(Member("me", "me", ("127.0.0.1:1",)), SwimTiming(), random.Random(1))
     return Cluster(membership, Peers(Caller("me", "me", "0"), no_connection), 600.0, seeks_others)
 
 
 def obstacle(cluster: Cluster) -> str:
-    return Collection(cast(Any, None), cluster, cast(Any, SimpleNamespace(pinning=NoCatalog()))).obstacle()
+    return GarbageCollector(cast(Any, None), cluster, cast(Any, SimpleNamespace(pinning=NoCatalog()))).obstacle()
 
 
 def test_a_node_without_seeds_is_alone_and_may_do_everything() -> None:

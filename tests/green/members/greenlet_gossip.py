@@ -13,15 +13,17 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core import hlc, wire
-from p2pfs.core.member import MAX_INCARNATION, MAX_NEWS, MAX_ROWS, Member, news_to_wire
-from p2pfs.core.membership import Membership, Timing
-from p2pfs.node.members import doubles, seeking
+from p2pfs.core.meta import hlc
+from p2pfs.core.protocol import wire
+from p2pfs.core.swim.member import MAX_INCARNATION, MAX_NEWS, MAX_ROWS, Member, news_to_wire
+from p2pfs.core.swim.membership import Membership, SwimTiming
+from p2pfs.node.handlers import peer_requests
+from p2pfs.node.members import duplicate_id
+from p2pfs.node.members import seeds as members_seeds
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.gossip import SLICE, Gossip
-from p2pfs.node.members.hello import Caller
+from p2pfs.node.members.handshake import Caller
 from p2pfs.node.members.peers import Peers
-from p2pfs.node.verbs import for_members
 
 
 def no_connection() -> ssl.SSLContext:
@@ -34,7 +36,7 @@ def member(number: int) -> Member:
 
 @pytest.fixture
 def gossip() -> Iterator[Gossip]:
-    membership = Membership(member(0), Timing(), random.Random(1))
+    membership = Membership(member(0), SwimTiming(), random.Random(1))
     made = Gossip(
         Cluster(membership, Peers(Caller("gossip-0", "me", "0" * 16), no_connection), 600.0), (), lambda changes: None,
         cast(Any, None), lambda: None,
@@ -94,7 +96,7 @@ def test_an_incarnation_of_the_far_future_outranks_nobody(gossip: Gossip, caplog
 def test_an_identity_at_thousands_of_addresses_is_looked_for_at_few_at_once(gossip: Gossip) -> None:
     twins = [member(0)._replace(addresses=(f"127.0.0.1:{port}",)) for port in range(2000, 2000 + MAX_ROWS)]
     gossip.hear_all(news(member(1), *twins), "gossip-1")
-    assert len(gossip._group) <= doubles.AT_ONCE
+    assert len(gossip._group) <= duplicate_id.AT_ONCE
 
 
 @pytest.mark.parametrize("fault", [
@@ -112,7 +114,7 @@ def test_what_is_wrong_with_a_member_that_is_probed_for_another_one_is_not_the_h
         gossip=SimpleNamespace(ping=ping),
     )
     with pytest.raises(errors.NotFound, match="no answer: rubbish"):
-        for_members.pingreq(cast(Any, services), cast(Any, None), cast(Any, SimpleNamespace(args=("n1",))))
+        peer_requests.pingreq(cast(Any, services), cast(Any, None), cast(Any, SimpleNamespace(args=("n1",))))
 
 
 def test_a_helper_whose_node_is_gone_says_nothing_of_our_own_health_and_one_that_hangs_does(
@@ -144,11 +146,11 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
         return connection, SimpleNamespace(id="other")
 
     monkeypatch.setattr(gossip.cluster.peers, "dial", dial)
-    monkeypatch.setattr(seeking, "NEXT_S", 0.01, raising=False)
+    monkeypatch.setattr(members_seeds, "NEXT_S", 0.01, raising=False)
     seeds = (*(f"silent-{number}:1" for number in range(10)), "127.0.0.1:99")
-    seeker = seeking.Seeking(gossip.cluster, seeds, lambda: b"", lambda body, id: heard.append(id))  # type: ignore[arg-type, return-value]
+    seeker = members_seeds.SeedDiscovery(gossip.cluster, seeds, lambda: b"", lambda body, id: heard.append(id))  # type: ignore[arg-type, return-value]
     begun = time.monotonic()
-    assert seeker.seek() == seeking.RETRY_S
+    assert seeker.seek() == members_seeds.RETRY_S
     assert heard == ["other"] and time.monotonic() - begun < 2
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.net.connection import Connection
-from p2pfs.node.members import lanes
-from p2pfs.node.members.lanes import IDLE_S, Lane
+from p2pfs.node.members import connection_pool
+from p2pfs.node.members.connection_pool import IDLE_S, ConnectionPool
 
 MOST = 6
 
@@ -37,7 +37,7 @@ class World:
     def __init__(self, group: green.Group) -> None:
         self.width = MOST
         self.opened: list[Opened] = []
-        self.lane = Lane(self._open, MOST, lambda: self.width)
+        self.lane = ConnectionPool(self._open, MOST, lambda: self.width)
         self.inside: list[green.Event] = []
         self._group = group
 
@@ -108,7 +108,7 @@ def test_what_was_idle_for_long_is_closed_as_others_come_and_go(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = 0.0
-    monkeypatch.setattr(lanes.time, "monotonic", lambda: now)
+    monkeypatch.setattr(connection_pool.time, "monotonic", lambda: now)
     world.come(3)
     world.leave(3)
     now = IDLE_S / 2

@@ -9,11 +9,11 @@ import time
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.wire import MAX_BLOCK
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.net.stream import Limits
-from p2pfs.node.transfer import hunt
+from p2pfs.node.transfer import hedged_read
 from p2pfs.node.transfer.buffers import BufferPool
 from tests.green.world import ScriptedPeer, World, block_owned_by_others
 
@@ -46,7 +46,7 @@ def test_one_that_says_to_have_what_it_has_not_is_got_past_and_named() -> None:
 
 
 def test_a_block_has_all_the_time_that_its_body_may_take_on_a_slow_link() -> None:
-    assert Limits().whole_body_s(MAX_BLOCK) <= hunt.BLOCK_S
+    assert Limits().whole_body_s(MAX_BLOCK) <= hedged_read.BLOCK_S
 
 
 def test_a_hanging_stranger_does_not_hold_up_the_search() -> None:
@@ -124,7 +124,7 @@ def test_a_member_may_be_asked_twice_at_once() -> None:
         return give(cid, into)
 
     peer.get_block = later  # type: ignore[method-assign]
-    sought = hunt.Hunt(world.local, world.cluster, BufferPool("test", MAX_BLOCK), 1, cid)
+    sought = hedged_read.HedgedRead(world.local, world.cluster, BufferPool("test", MAX_BLOCK), 1, cid)
     group = green.Group("test")
     both = [group.spawn("get", sought._get, peer, memoryview(bytearray(MAX_BLOCK))) for _ in range(2)]
     assert group.join(30)

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.layout import Link
-from p2pfs.core.profile import Profile
-from p2pfs.node.transfer.bundling import SMALL_AT_ONCE
+from p2pfs.core.ipld.balanced import Link
+from p2pfs.core.ipld.profile import Profile
 from p2pfs.node.transfer.ingest import Folder, Ingest
+from p2pfs.node.transfer.small_writes import SMALL_AT_ONCE
 from tests.green.world import World
 
 WAIT_S = 60.0

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.core.profile import Profile
-from p2pfs.core.profile import profile as named
-from p2pfs.core.unixfs import encode_attributes
-from p2pfs.node.transfer.cutting import add_live_descriptor
+from p2pfs.core.ipld.profile import Profile
+from p2pfs.core.ipld.profile import profile as named
+from p2pfs.core.ipld.unixfs import encode_attributes
+from p2pfs.node.transfer.chunking import add_live_descriptor
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaves import FileIngest
 from p2pfs.tree import Unread

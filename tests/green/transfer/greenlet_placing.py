@@ -9,9 +9,9 @@ from collections.abc import Iterator
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.node.transfer import place
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.node.transfer import replicate
 from p2pfs.node.transfer.buffers import SMALL
 from tests.green.world import ScriptedPeer, World, block_owned_by_others, remember_nothing
 
@@ -19,8 +19,8 @@ from tests.green.world import ScriptedPeer, World, block_owned_by_others, rememb
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tenths of a second instead of seconds."""
-    monkeypatch.setattr(place, "GRACE_S", 0.2)
-    monkeypatch.setattr(place, "SLOW_S", 0.3)
+    monkeypatch.setattr(replicate, "GRACE_S", 0.2)
+    monkeypatch.setattr(replicate, "SLOW_S", 0.3)
 
 
 @pytest.fixture
@@ -146,7 +146,7 @@ def test_when_everybody_hangs_the_error_names_them(world: World) -> None:
 
 def place_all(world: World, blocks: list[tuple[CID, bytes]]) -> tuple[int, int]:
     """The blocks of one store; how often a member was asked for one, and how many were sent."""
-    expected = place.Expectation()
+    expected = replicate.Expectation()
     for peer in world.peers.values():
         peer.questions = peer.puts = 0
     for cid, data in blocks:
@@ -162,15 +162,15 @@ def test_a_store_stops_asking_who_lacks_everything_and_sends_nothing_that_is_the
         if world.owners(cid, 1) == ["n0"]:
             blocks.append((cid, data))
     old, new = blocks[:20], blocks[20:]
-    assert place_all(world, old) == (place.ASK_FIRST, 20), "new: asked about the first few only"
+    assert place_all(world, old) == (replicate.ASK_FIRST, 20), "new: asked about the first few only"
     assert place_all(world, old) == (20, 0), "the same again: asked about each, nothing is sent"
-    assert place_all(world, old[:10] + new + old[10:]) == (10 + place.ASK_FIRST + 9, 20 + 1), (
+    assert place_all(world, old[:10] + new + old[10:]) == (10 + replicate.ASK_FIRST + 9, 20 + 1), (
         "resumed, then known again: the first block that was there brings the questions back"
     )
     world.close()
 
 
-def put_together(world: World, count: int = 40) -> tuple[list[place.Copies | errors.P2pfsError], float]:
+def put_together(world: World, count: int = 40) -> tuple[list[replicate.Copies | errors.P2pfsError], float]:
     """What became of small blocks that two should have, and the seconds that it took."""
     blocks = [(cid, memoryview(data)) for cid, data in (new_block() for _ in range(count))]
     begin = time.monotonic()
@@ -179,7 +179,7 @@ def put_together(world: World, count: int = 40) -> tuple[list[place.Copies | err
 
 def test_small_blocks_take_one_message_to_each_member(world: World) -> None:
     kept, _ = put_together(world)
-    assert all(isinstance(it, place.Copies) and len(it.holders) == 2 and it.is_new for it in kept)
+    assert all(isinstance(it, replicate.Copies) and len(it.holders) == 2 and it.is_new for it in kept)
     assert all(peer.messages <= 1 for peer in world.peers.values())
 
 
@@ -191,7 +191,7 @@ def test_small_blocks_go_elsewhere_past_one_that_does_not_take_them(world: World
     else:
         peer.refuses = errors.NoSpace("full")
     kept, took_s = put_together(world)
-    assert all(isinstance(it, place.Copies) and len(it.holders) == 2 and "n0" not in it.holders for it in kept)
+    assert all(isinstance(it, replicate.Copies) and len(it.holders) == 2 and "n0" not in it.holders for it in kept)
     assert took_s < 1.5
 
 

@@ -18,17 +18,17 @@ from typing import Any, TypeVar
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.multihash import SHA2_256, multihash
-from p2pfs.core.profile import Profile
-from p2pfs.node.transfer import ahead, behind
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.ipld.profile import Profile
+from p2pfs.node.handlers.store import new_ingest
+from p2pfs.node.transfer import read_ahead, write_behind
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.cutting import add_descriptor, add_stream
+from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.leaves import FileIngest
-from p2pfs.node.transfer.place import ASK_FIRST
-from p2pfs.node.transfer.reading import Reader, Transfer
-from p2pfs.node.verbs.storing import new_ingest
+from p2pfs.node.transfer.reader import Reader, Transfer
+from p2pfs.node.transfer.replicate import ASK_FIRST
 from tests.green.world import World, block_owned_by_others, remember_nothing
 from tests.unit.core.dags import Blocks, add_file
 
@@ -247,8 +247,8 @@ def fetched(world: World, data: bytes, path: Path) -> bytes:
 def test_a_file_is_flushed_as_it_comes_and_only_a_large_one_leaves_the_cache(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mib: int, steps: list[object]
 ) -> None:
-    monkeypatch.setattr(behind, "FLUSH_BYTES", 4 * MIB)
-    monkeypatch.setattr(behind, "CACHED_BYTES", 4 * MIB)
+    monkeypatch.setattr(write_behind, "FLUSH_BYTES", 4 * MIB)
+    monkeypatch.setattr(write_behind, "CACHED_BYTES", 4 * MIB)
     taken: list[object] = []
     monkeypatch.setattr(os, "fdatasync", lambda fd: taken.append("sync"))
     monkeypatch.setattr(os, "posix_fadvise", lambda fd, start, length, advice: taken.append(advice))
@@ -259,7 +259,7 @@ def test_a_file_is_flushed_as_it_comes_and_only_a_large_one_leaves_the_cache(
 
 def test_a_flush_holds_no_buffer(world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held: list[int] = []
-    monkeypatch.setattr(behind, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(write_behind, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", lambda fd: held.append(world.buffers.in_use))
     fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
     assert held == [0]
@@ -269,7 +269,7 @@ def test_a_flush_that_fails_ends_the_fetch(world: World, tmp_path: Path, monkeyp
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(behind, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(write_behind, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(errors.NoSpace, match="cannot write the output file: Input/output error"):
         fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
@@ -380,7 +380,7 @@ def test_one_party_has_a_half_of_a_pool_and_another_one_gets_the_rest() -> None:
 def test_readers_that_pause_let_go_of_what_they_fetched_ahead_and_go_on_where_they_were(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ahead, "PAUSE_S", 0.0)
+    monkeypatch.setattr(read_ahead, "PAUSE_S", 0.0)
     paced = BufferPool("paced", 8 * MIB)
     reader = Reader(world.local, world.fetcher, world.buffers, paced)
     blocks = [random.randbytes(1000) for _ in range(20)]
@@ -431,7 +431,7 @@ def test_readers_of_one_party_take_turns_with_its_buffers(shared: tuple[Reader, 
 def test_a_reader_that_pauses_lets_another_one_of_its_party_go_on(
     shared: tuple[Reader, list[CID]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ahead, "PAUSE_S", 0.0)
+    monkeypatch.setattr(read_ahead, "PAUSE_S", 0.0)
     reader, cids = shared
     paused, stranger = reader.in_order(cids, "x"), reader.in_order(cids, "y")
     next(paused), next(stranger)

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core import batches, wire
+from p2pfs.core.protocol import block_batch, wire
 from tests.unit.client import fake_upkeep
 
 WAIT_S = 60.0
@@ -327,9 +327,9 @@ class FakeNode:
         talk.ok({"cid": cid, "size": len(data), "sent": len(wanted)})
 
     def _reads(self, talk: Talk, line: wire.Line) -> None:
-        cids = batches.unpack_cids(talk.body(line.length), batches.MOST)
+        cids = block_batch.unpack_cids(talk.body(line.length), block_batch.MOST)
         files = {cid: self._file(str(cid))[1] for cid in cids}
-        talk.ok(batches.pack((cid, data) for cid, data in files.items() if len(data) <= wire.MAX_SMALL))
+        talk.ok(block_batch.pack((cid, data) for cid, data in files.items() if len(data) <= wire.MAX_SMALL))
 
     def _fetch(self, talk: Talk, line: wire.Line) -> None:
         fd = talk.fd()

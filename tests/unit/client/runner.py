@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from kit import warm
+from devtools.harness import forkserver
 from tests.unit.client.fake_node import FakeNode
 
 ROOT = Path(__file__).parents[3]
@@ -27,8 +27,8 @@ class Runner:
         self.environment = {**os.environ, "P2PFS_NODE": node.address}
 
     def __call__(self, *args: str, **kwargs: Any) -> subprocess.CompletedProcess[bytes]:
-        if warm.is_enough(self.environment):
-            return warm.run("p2pfs-cli", *args, cwd=self.folder, env=self.environment, timeout=WAIT_S, **kwargs)
+        if forkserver.is_enough(self.environment):
+            return forkserver.run("p2pfs-cli", *args, cwd=self.folder, env=self.environment, timeout=WAIT_S, **kwargs)
         return subprocess.run(
             [*CLI, *args], cwd=self.folder, env=self.environment, capture_output=True, timeout=WAIT_S, **kwargs
         )

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterator
 import pytest
 from tqdm.utils import disp_len
 
-from p2pfs.cli import bar
-from p2pfs.cli.bar import Bar, shortened
+from p2pfs.cli import progress_bar
+from p2pfs.cli.progress_bar import Bar, shortened
 
 NAME = "/home/me/photos/2024/größe/IMG_日本_0001.raw"
 GIB = 1024**3
@@ -26,8 +26,8 @@ Draw = Callable[[Bar, int, int | None], str]
 def draw(monkeypatch: pytest.MonkeyPatch) -> Iterator[Draw]:
     """Draws a bar at a width, and gives what the terminal shows."""
     ours, theirs = pty.openpty()
-    monkeypatch.setattr(bar, "PROGRESS_AFTER_S", 0)
-    monkeypatch.setattr(bar, "EACH_S", 0)
+    monkeypatch.setattr(progress_bar, "PROGRESS_AFTER_S", 0)
+    monkeypatch.setattr(progress_bar, "EACH_S", 0)
 
     def draw(one: Bar, width: int, total: int | None) -> str:
         monkeypatch.setattr(sys, "stderr", terminal)

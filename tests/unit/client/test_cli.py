@@ -18,10 +18,10 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.cli import main, misuse, usage
-from p2pfs.cli.verbs import VERBS
-from p2pfs.client import files
-from p2pfs.core import wire
+from p2pfs.cli import main, usage, usage_errors
+from p2pfs.cli.commands import VERBS
+from p2pfs.client import local_files
+from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Link, Talk
 from tests.unit.client.runner import CLI, ROOT, WAIT_S, Runner, on_terminal
 
@@ -48,8 +48,8 @@ def test_every_verb_of_the_usage_is_in_the_table() -> None:
 
 
 def test_words_of_other_programs_lead_to_verbs() -> None:
-    assert not set(misuse.OTHER_WORDS) & set(VERBS)
-    meant = {word.split()[0].strip(",") for word in misuse.OTHER_WORDS.values()}
+    assert not set(usage_errors.OTHER_WORDS) & set(VERBS)
+    meant = {word.split()[0].strip(",") for word in usage_errors.OTHER_WORDS.values()}
     assert meant <= {*VERBS, "p2pfs-node", "--version"}
 
 
@@ -459,7 +459,7 @@ def test_interrupted_in_mid_get(run: Runner, node: FakeNode, number: signal.Sign
         output, messages = process.communicate(timeout=WAIT_S)
     assert process.returncode == 130
     (part,) = os.listdir(run.folder)
-    assert part.endswith(files.SUFFIX)
+    assert part.endswith(local_files.SUFFIX)
     assert (output, messages.decode().splitlines()) == (b"", [
         "p2pfs-cli: error: interrupted",
         f"p2pfs-cli: what came so far is in {part}: the same get goes on from there; else remove it",

@@ -12,7 +12,7 @@ import threading
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.core import wire
+from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Gone, Talk, data_of
 from tests.unit.client.runner import WAIT_S, Runner
 

@@ -10,15 +10,15 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.cli import health, main
-from p2pfs.cli.listing import date
+from p2pfs.cli.ls_command import date
+from p2pfs.cli.maintenance import audit_steps
 from p2pfs.cli.names import _what_went
 from p2pfs.cli.output import Output, Step
-from p2pfs.cli.upkeep import audit_steps
 from p2pfs.client import Client
 from p2pfs.client.answers import Listed, Removed
 from p2pfs.client.reports import AuditStep
-from p2pfs.core import cid as core_cid
-from p2pfs.core import wire
+from p2pfs.core.ipld import cid as core_cid
+from p2pfs.core.protocol import wire
 from tests.unit.client import fake_upkeep
 from tests.unit.client.fake_node import FakeNode, Talk, cid_of
 from tests.unit.client.runner import Runner, on_terminal
@@ -250,7 +250,7 @@ def test_what_nobody_knows_is_not_made_up(node: FakeNode) -> None:
 def test_many_lost_pins_are_counted(node: FakeNode, cli: Any) -> None:
     node.status["lost_pins"] = [{"cid": CID, "name": str(i), "blocks": 1, "bytes": 1} for i in range(50)]
     lines = lines_of(node)
-    assert sum(line.startswith("lost ") for line in lines) == health.MOST_LOST + 1
+    assert sum(line.startswith("lost ") for line in lines) == health.MAX_LOST + 1
     assert "lost        and 30 more pins; --json names them" in lines
     assert len(json.loads(cli("--json", "status")[1])["lost_pins"]) == 50
 
@@ -265,7 +265,7 @@ def test_repair_is_shown_from_where_it_was_when_the_request_came() -> None:
 
 
 def test_each_phase_has_its_bar(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> None:
-    monkeypatch.setattr("p2pfs.cli.bar.PROGRESS_AFTER_S", 0)
+    monkeypatch.setattr("p2pfs.cli.progress_bar.PROGRESS_AFTER_S", 0)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     monkeypatch.setattr("os.get_terminal_size", lambda fd: (0, 0))
     with Output(is_json=False, is_quiet=False).steps(lambda step: step) as show:

@@ -17,8 +17,9 @@ from pathlib import Path
 import pytest
 
 from p2pfs import Client, config, errors
-from p2pfs.client import files, pool
-from p2pfs.core import wire
+from p2pfs.client import local_files
+from p2pfs.client.rpc import pool
+from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Gone, Link, Talk, data_of, read_tree
 
 MIB = 1024 * 1024
@@ -185,7 +186,7 @@ def test_a_remote_node_gets_and_gives_everything_in_line(remote: tuple[FakeNode,
     stored = client.store("f")
     assert node.trees[str(stored.cid)] == data_of(3 * MIB + 1)
     assert "FD" not in node.records
-    Path(files.part_path("g", str(stored.cid))).write_bytes(b"of an earlier try" * MIB)
+    Path(local_files.part_path("g", str(stored.cid))).write_bytes(b"of an earlier try" * MIB)
     client.get(stored.cid, "g")
     assert Path("g").read_bytes() == Path("f").read_bytes()
     tree = {b"a": data_of(70_000), b"b": {b"c": b"1", b"l": Link(b"c")}}

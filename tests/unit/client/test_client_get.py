@@ -17,8 +17,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
-from p2pfs.client import files, filling
-from p2pfs.core import wire
+from p2pfs.client import local_files
+from p2pfs.client.download import file_writer
+from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Link, Talk, cid_of, data_of, read_tree
 
 MIB = 1024 * 1024
@@ -57,7 +58,7 @@ def test_an_interrupted_get_leaves_a_part_and_continues(node: FakeNode, client: 
     node.fetch_limit = 60_000
     with pytest.raises(errors.Unreachable):
         client.get("f")
-    assert [name.endswith(files.SUFFIX) for name in os.listdir()] == [True]
+    assert [name.endswith(local_files.SUFFIX) for name in os.listdir()] == [True]
     node.fetch_limit = None
     client.get("f")
     assert 60_000 <= node.kept_bytes < 100_000
@@ -158,9 +159,9 @@ def test_a_get_that_fetched_nothing_leaves_nothing(node: FakeNode, client: Clien
 def test_two_gets_of_one_target_do_not_mix(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(files, "LOCK_WAIT_S", 0.0)
+    monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
     cid = node.keep(b"content")
-    part = files.part_path("f", cid)
+    part = local_files.part_path("f", cid)
     with open(part, "wb") as other:
         fcntl.flock(other, fcntl.LOCK_EX)
         with pytest.raises(errors.Refused, match="another get"):
@@ -171,7 +172,7 @@ def test_two_gets_of_one_target_do_not_mix(
 def test_a_part_that_is_a_link_is_not_followed(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.keep(b"content")
     Path("victim").write_bytes(b"precious")
-    os.symlink("victim", files.part_path("f", cid))
+    os.symlink("victim", local_files.part_path("f", cid))
     with pytest.raises(errors.Refused, match="in the way"):
         client.get(cid, "f")
     assert Path("victim").read_bytes() == b"precious"
@@ -180,7 +181,7 @@ def test_a_part_that_is_a_link_is_not_followed(node: FakeNode, client: Client, h
 def test_a_part_that_is_the_finished_file_as_well_is_not_written(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.keep(b"content")
     Path("finished").write_bytes(b"edited by its owner since")
-    os.link("finished", files.part_path("f", cid))
+    os.link("finished", local_files.part_path("f", cid))
     client.get(cid, "f")
     assert Path("finished").read_bytes() == b"edited by its owner since"
     assert Path("f").read_bytes() == b"content"
@@ -318,7 +319,7 @@ def test_a_directory_whose_paths_are_longer_than_the_system_takes(
 def test_what_was_put_into_a_part_is_no_part_of_the_directory(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.keep({b"a": {b"b": data_of(70_000)}})
     for place in ("tree", "tree/a"):
-        part = Path(files.part_path("t", cid))
+        part = Path(local_files.part_path("t", cid))
         part.mkdir(mode=0o700, exist_ok=True)
         (part / place).mkdir(parents=True, exist_ok=True)
         (part / place / "more").write_bytes(b"nobody verified it")
@@ -335,7 +336,7 @@ def test_a_get_that_waited_for_another_ones_part_does_not_write_into_a_thirds(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch, third: bool
 ) -> None:
     cid = node.keep({b"f": data_of(70_000)})
-    part = files.part_path("t", cid)
+    part = local_files.part_path("t", cid)
     os.mkdir(part, 0o700)
     first = os.open(part, os.O_RDONLY)
     fcntl.flock(first, fcntl.LOCK_EX)
@@ -355,7 +356,7 @@ def test_a_get_that_waited_for_another_ones_part_does_not_write_into_a_thirds(
     os.rmdir(part)  # The first one is done,
     held = -1
     if third:  # and another one has begun in a part of its own,
-        monkeypatch.setattr(files, "LOCK_WAIT_S", 0.0)
+        monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
         os.mkdir(part, 0o700)
         held = os.open(part, os.O_RDONLY)
         fcntl.flock(held, fcntl.LOCK_EX)
@@ -422,10 +423,10 @@ def test_what_is_longer_than_its_directory_says_comes_alone(node: FakeNode, clie
 )
 def test_the_name_of_what_is_got_stays_in_its_folder(ref: str, pins: list[str]) -> None:
     cid = CID.parse(cid_of(b""))
-    name = files.name_for(ref, cid, pins)
-    assert files.is_safe_name(name)
+    name = local_files.name_for(ref, cid, pins)
+    assert local_files.is_safe_name(name)
     assert os.path.dirname(name) == ""
-    part = files.part_path(os.path.join("folder", name), str(cid))
+    part = local_files.part_path(os.path.join("folder", name), str(cid))
     assert os.path.dirname(part) == "folder"
     assert len(os.fsencode(os.path.basename(part))) <= 255
 
@@ -453,9 +454,9 @@ def test_a_sha256_that_the_catalog_gives_to_another_file_is_noticed(
 @pytest.mark.parametrize("name", [".profile", "x/.ssh", "-rf"])
 def test_a_name_that_nobody_here_wrote_is_neither_hidden_nor_an_option(name: str) -> None:
     cid = CID.parse(cid_of(b""))
-    assert files.name_for(str(cid), cid, [name]) == str(cid)
-    assert files.name_for(str(cid), cid, [name, "photo"]) == "photo"
-    assert files.name_for(name, cid, [name]) == files.name_for(f"{cid}/{name}", cid, []) == name.rpartition("/")[2]
+    assert local_files.name_for(str(cid), cid, [name]) == str(cid)
+    assert local_files.name_for(str(cid), cid, [name, "photo"]) == "photo"
+    assert local_files.name_for(name, cid, [name]) == local_files.name_for(f"{cid}/{name}", cid, []) == name.rpartition("/")[2]
 
 
 def test_an_interrupted_get_from_afar_leaves_nothing(remote: tuple[FakeNode, Client], here: Path) -> None:
@@ -475,14 +476,14 @@ def test_an_interrupted_get_from_afar_leaves_nothing(remote: tuple[FakeNode, Cli
 def test_something_else_than_was_asked_for_is_no_file(node: FakeNode, client: Client, here: Path) -> None:
     cid, other = node.keep(data_of(1000)), node.keep(data_of(2000))
     node.pinned[cid] = other
-    for into, what in ((filling.fetch_into, "f"), (filling.read_into, None)):
+    for into, what in ((file_writer.fetch_into, "f"), (file_writer.read_into, None)):
         with open("f", "w+b") as file, pytest.raises(errors.ProtocolError, match=f"the node sent {other} for {cid}"):
             into(client._calls, file.fileno(), CID.parse(cid), what, client._deadline(), None)
 
 
 def test_a_get_waits_while_the_node_lets_go_of_an_interrupted_one(node: FakeNode, client: Client, here: Path) -> None:
     cid = node.keep(b"content")
-    part = os.open(files.part_path("f", cid), os.O_RDWR | os.O_CREAT)
+    part = os.open(local_files.part_path("f", cid), os.O_RDWR | os.O_CREAT)
     fcntl.flock(part, fcntl.LOCK_EX)
     timer = threading.Timer(0.1, os.close, [part])
     timer.start()

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
 from p2pfs.client import answers, parsing
-from p2pfs.client.remote_file import MOST_BYTES, RemoteFile
-from p2pfs.core import wire
+from p2pfs.client.download.remote_file import MAX_BYTES, RemoteFile
+from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Talk, cid_of, data_of
 
 MIB = 1024 * 1024
@@ -44,7 +44,7 @@ def test_open_is_a_seekable_binary_file(node: FakeNode, client: Client) -> None:
 @given(st.binary(max_size=400_000), st.lists(st.tuples(st.integers(0, 450_000), st.integers(0, 300_000)), max_size=8))
 def test_a_remote_file_reads_what_a_file_in_memory_does(data: bytes, reads: list[tuple[int, int]]) -> None:
     def read_range(offset: int, length: int) -> Iterator[bytes]:
-        assert 0 < length <= MOST_BYTES
+        assert 0 < length <= MAX_BYTES
         assert offset + length <= len(data)
         yield from (data[at : min(at + 1000, offset + length)] for at in range(offset, offset + length, 1000))
 
@@ -64,7 +64,7 @@ def test_reading_on_asks_for_more_at_once(node: FakeNode, client: Client) -> Non
         while file.read(64 * 1024):
             pass
     lengths = [int(request[3]) for request in node.requests if request[0] == "READ"]
-    assert max(lengths) == MOST_BYTES
+    assert max(lengths) == MAX_BYTES
     assert len(lengths) < 15
 
 

@@ -15,11 +15,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import Client, errors
-from p2pfs.client import sealed_folder, sealing, unsealing
-from p2pfs.client.ordered import in_order
-from p2pfs.client.sealing_file import SealedFile
+from p2pfs.client.download import decrypt, encrypted_dir
 from p2pfs.client.secrets import Settings, read_key_file, read_settings
-from p2pfs.core import wire
+from p2pfs.client.thread_map import in_order
+from p2pfs.client.upload import encrypt as upload_encrypt
+from p2pfs.client.upload.encrypt_file import FileEncryptor
+from p2pfs.core.protocol import wire
 from p2pfs.crypt import index, keys, segments
 from p2pfs.crypt.index import Row
 from p2pfs.crypt.links import Link
@@ -159,7 +160,7 @@ def test_directories_come_back(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert index.place(1023) == "0/1023" and index.place(1024) == "1/0", "what is stored stays where it is"
-    for module in (index, sealed_folder):
+    for module in (index, encrypted_dir):
         monkeypatch.setattr(module, "GROUP", 32)
     tree = tree_in(here, 65)
     link = link_of(client, tree)
@@ -285,7 +286,7 @@ def test_a_convergent_store_never_seals_other_bytes_under_the_same_key(
     node: FakeNode, keyed: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make(here / "f", 3 * OTHER)
-    sealed = SealedFile._seal
+    sealed = FileEncryptor._seal
 
     def change_then_seal(*args: object) -> memoryview:
         with open(here / "f", "r+b") as file:
@@ -293,7 +294,7 @@ def test_a_convergent_store_never_seals_other_bytes_under_the_same_key(
             file.write(b"changed")
         return sealed(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(SealedFile, "_seal", change_then_seal)
+    monkeypatch.setattr(FileEncryptor, "_seal", change_then_seal)
     # That it was changed is noticed at the end as well; but then the bytes have been sent.
     with pytest.raises(errors.Refused, match="between its two readings"):
         keyed.store(here / "f", encrypt="convergent")
@@ -309,13 +310,13 @@ def test_a_file_that_changes_meanwhile_is_refused(
     node: FakeNode, client: Client, here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     make(here / "f", 2 * OTHER)
-    sealed = SealedFile._seal
+    sealed = FileEncryptor._seal
 
     def cut_then_seal(*args: object) -> memoryview:
         os.truncate(here / "f", 10)
         return sealed(*args)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(SealedFile, "_seal", cut_then_seal)
+    monkeypatch.setattr(FileEncryptor, "_seal", cut_then_seal)
     with pytest.raises(errors.Refused, match="shorter"):
         client.store(here / "f", encrypt=True)
     assert node.pinned == {}
@@ -530,7 +531,7 @@ def test_a_disk_that_fails_meanwhile_ends_a_get(
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(unsealing, "FLUSH_BYTES", OTHER)
+    monkeypatch.setattr(decrypt, "FLUSH_BYTES", OTHER)
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(errors.P2pfsError, match="input/output error"):
         client.get(link, "back")
@@ -568,14 +569,14 @@ def test_an_index_longer_than_a_segment_comes_back(tmp_path: Path) -> None:
     cipher = index.IndexCipher(bytes(32), segments.new_header(bytes(39)))
     rows = [Row("file", f"{number}-" + "x" * 200, number, bytes(32), number=number) for number in range(9000)]
     spool = io.BytesIO()
-    writer = sealing.IndexWriter(cipher, spool)
+    writer = upload_encrypt.IndexWriter(cipher, spool)
     for row in rows:
         writer.add(row)
     writer.close()
     with FakeNode(tmp_path) as node, Client(node.address) as client:
         cid = Link.parse(f"p2pfs:{node.keep({b'index': spool.getvalue()})}#k=" + "A" * 43).cid
         assert len(spool.getvalue()) > 2 * SEGMENT_BYTES
-        assert list(unsealing.read_index(client._calls, cid, bytes(32), client._deadline())) == rows
+        assert list(decrypt.read_index(client._calls, cid, bytes(32), client._deadline())) == rows
 
 
 # --- the command line --------------------------------------------------------------------------------

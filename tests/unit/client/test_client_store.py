@@ -17,9 +17,11 @@ from typing import Any
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.client import answers, outgoing, pool, sending
-from p2pfs.client.deadline import Deadline
-from p2pfs.core import wire
+from p2pfs.client import answers
+from p2pfs.client.rpc import pool, request_stream
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.upload import send
+from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Link, Talk, cid_of, data_of
 
 MIB = 1024 * 1024
@@ -87,7 +89,7 @@ def test_what_fails_in_a_callback_is_not_blamed_on_the_file(
         raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
 
     # As if the node had told its progress before each record.
-    monkeypatch.setattr(outgoing.Outgoing, "_hear", lambda out: told(answers.Progress(0, None)))
+    monkeypatch.setattr(request_stream.RequestStream, "_hear", lambda out: told(answers.Progress(0, None)))
     with pytest.raises(BrokenPipeError):
         client.store("f", encrypt=encrypt, progress=told)
 
@@ -148,7 +150,7 @@ def test_a_file_object_is_streamed_in_parts(node: FakeNode, client: Client, size
 def test_a_pipe_is_streamed_as_it_comes_with_signs_of_life(
     node: FakeNode, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(outgoing, "ALIVE_S", 0.01)
+    monkeypatch.setattr(request_stream, "ALIVE_S", 0.01)
     read_end, write_end = os.pipe()
 
     def write() -> None:
@@ -208,21 +210,21 @@ def test_signs_of_life_go_out_however_much_the_node_says() -> None:
     ours, theirs = socket.socketpair()
     node = TalkativeNode(theirs)
     with ours, theirs, contextlib.closing(node):
-        out = outgoing.Outgoing(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
+        out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
         out.wait_readable(ours.fileno())
         assert [sent[1:] for sent in node.sent] == [("PART", b""), ("PART", b"")]
-        assert all(sent[0] - begin_s < outgoing.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True))
+        assert all(sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True))
 
 
 def test_small_files_that_come_slowly_are_signs_of_life() -> None:
     ours, theirs = socket.socketpair()
     node = TalkativeNode(theirs)
     with ours, theirs, contextlib.closing(node):
-        out = outgoing.Outgoing(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
+        out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
         while len(node.sent) < 2:
             node.clock()
             out.gather("SMALL", b"name", body=b"slow")
-        assert all(sent[0] - begin_s < outgoing.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True))
+        assert all(sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True))
 
 
 def test_a_refusal_in_mid_stream_is_heard_while_the_pipe_is_silent(node: FakeNode, client: Client) -> None:
@@ -241,7 +243,7 @@ def test_a_node_that_reads_a_large_file_is_waited_for_while_it_tells_so(
     Path("tree").mkdir()
     Path("tree/a").write_bytes(data_of(MIB))
     for number in range(16):  # more than a socket takes
-        Path(f"tree/b{number}").write_bytes(data_of(sending.SMALL_BYTES))
+        Path(f"tree/b{number}").write_bytes(data_of(send.SMALL_BYTES))
     descriptor = node._descriptor
 
     def read_slowly(talk: Talk) -> bytes:
@@ -312,7 +314,7 @@ def test_a_tree_is_sent_with_small_files_in_line_and_large_ones_by_descriptor(
     node: FakeNode, client: Client, here: Path
 ) -> None:
     tree = {
-        b"big": data_of(sending.SMALL_BYTES + 1), b"empty": b"", b"none": {}, b"small": data_of(sending.SMALL_BYTES),
+        b"big": data_of(send.SMALL_BYTES + 1), b"empty": b"", b"none": {}, b"small": data_of(send.SMALL_BYTES),
         b"sub": {b"link": Link(b"../big"), **{b"%d" % i: b"%d" % i for i in range(500)}},
     }
     node.keep(tree)

@@ -8,7 +8,7 @@ import pytest
 
 from p2pfs import CID, Client, errors
 from p2pfs.client import parsing, reports
-from p2pfs.core import wire
+from p2pfs.core.protocol import wire
 from tests.unit.client import fake_upkeep
 from tests.unit.client.fake_node import FakeNode, Talk, cid_of
 

@@ -11,8 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import daemon
-from p2pfs.cli import bash_line, candidates, completion, usage
-from p2pfs.cli.verbs import VERBS
+from p2pfs.cli import usage
+from p2pfs.cli.commands import VERBS
+from p2pfs.cli.completion import bash_line, candidates, scripts
 from tests.unit.client.fake_node import FakeNode
 from tests.unit.client.runner import Runner
 
@@ -51,7 +52,7 @@ def test_the_words_of_completion_are_those_of_the_usage_texts() -> None:
     assert set(candidates.find([], "", lambda kind, start: []).words) == set(VERBS)
     for name, values in candidates.VALUES.items():
         assert name == "VERB" or all(value in usage.USAGE for value in values)
-    for word in completion.NODE_FLAGS.split():
+    for word in scripts.NODE_FLAGS.split():
         assert word in daemon.USAGE
 
 
@@ -100,9 +101,9 @@ def test_names_come_from_the_node(run: Runner, node: FakeNode) -> None:
     assert complete("restore my", "my") == ["names", "my\\ notes"]
 
 
-@pytest.mark.parametrize("shell", completion.SCRIPTS)
+@pytest.mark.parametrize("shell", scripts.SCRIPTS)
 def test_a_shell_can_read_its_script(shell: str) -> None:
-    text = completion.script(shell)
+    text = scripts.script(shell)
     assert not re.search("@[A-Z]+@", text)
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")

@@ -9,7 +9,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.client import Client
-from p2pfs.core import wire
+from p2pfs.core.protocol import wire
 from p2pfs.net import certificates
 from tests.unit.client.fake_node import FakeNode, Talk
 from tests.unit.client.runner import Runner

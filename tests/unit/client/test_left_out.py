@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.client.sealed_lines import read_attributes
-from p2pfs.client.unsealing import read_index
-from p2pfs.core import wire
+from p2pfs.client.download.decrypt import read_index
+from p2pfs.client.download.encrypted_lines import read_attributes
+from p2pfs.core.protocol import wire
 from p2pfs.crypt.links import Link as SealedLink
 from tests.unit.client.fake_node import FakeNode, Talk, data_of
 from tests.unit.client.runner import Runner, on_terminal

@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.cells import cell_len
 
-from p2pfs.cli.listing import FIRST, fitted, table
+from p2pfs.cli.ls_command import FIRST, fitted, table
 from p2pfs.client.answers import Entry, Listed
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 
 ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
 

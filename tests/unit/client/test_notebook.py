@@ -9,7 +9,7 @@ from typing import Any
 
 from p2pfs.client.answers import Repinned, Restored
 from p2pfs.client.notebook import as_json, readable
-from p2pfs.core.cid import CID
+from p2pfs.core.ipld.cid import CID
 
 TEXT = "bafkreibxtagdhfi542yoiugdoansdg7652jqkrdql5rxzuivrnrye65tsa"
 RESTORED = Restored(CID.parse(TEXT), "<b>")

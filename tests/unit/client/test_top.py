@@ -10,8 +10,8 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.cli import top
+from p2pfs.cli.top_state import Counts, Look, NodeHistory, counts_of
 from p2pfs.cli.top_view import bars
-from p2pfs.cli.watched import Counts, Look, Watched, counts_of
 
 TEXT = """\
 # HELP p2pfs_received_bytes_total Bytes
@@ -35,14 +35,14 @@ def test_only_what_users_asked_counts() -> None:
 
 
 def test_rates_are_those_between_two_looks_and_a_restart_is_no_negative_one() -> None:
-    watched = Watched()
+    watched = NodeHistory()
     for one in (look(0.0), look(2.0, sent_bytes=100.0, requests=4.0, seconds=1.0), look(4.0)):
         watched.take(one)
     assert [(it.sent, it.requests, it.answer_s) for it in watched.rates] == [(50.0, 2.0, 0.25), (0.0, 0.0, 0.0)]
 
 
 def test_the_pace_of_a_scrub_is_known_while_there_is_one() -> None:
-    watched = Watched()
+    watched = NodeHistory()
     watched.take(look(0.0, scrub_done=10))
     watched.take(look(2.0, scrub_done=30))
     assert watched.scrubbed_shards_s == 10.0

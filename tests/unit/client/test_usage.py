@@ -14,9 +14,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.cli import examples, helping, usage
+from p2pfs.cli import examples, help_pages, usage
+from p2pfs.cli.commands import VERBS
 from p2pfs.cli.grammar import PROGRAM, grammar
-from p2pfs.cli.verbs import VERBS
 
 OPTIONS = sorted(set(re.findall(r"--?[a-z][a-z-]*(?:=[A-Z]+)?", usage.USAGE.partition("\n\nREF,")[0])))
 WORDS = st.one_of(
@@ -55,7 +55,7 @@ def test_each_verb_has_a_part_of_its_own() -> None:
 
 @pytest.mark.parametrize("verb", VERBS)
 def test_each_verb_has_a_page_with_its_options_and_examples_that_can_be_typed(verb: str) -> None:
-    page = helping.page(verb)
+    page = help_pages.page(verb)
     assert re.match(rf"{PROGRAM} {verb}( [a-z]+)?: ", page)
     named = re.findall(r"--[a-z][a-z-]+", page.partition("\nUsage:\n")[2].partition("\n\n")[0])
     explained = re.findall(r"^  (?:-\w \w+ )?(--[a-z-]+)", page.partition("\nOptions:\n")[2].partition("\n\n")[0], re.M)
@@ -68,10 +68,10 @@ def test_each_verb_has_a_page_with_its_options_and_examples_that_can_be_typed(ve
 
 
 def test_help_is_about_the_verb_that_was_named() -> None:
-    assert helping.asked_with(["--help"]) == helping.asked_with(["--timeout", "5s", "--help"]) == usage.USAGE
-    assert helping.asked_with(["--timeout", "5s", "rm", "-h"]) == helping.page("rm")
+    assert help_pages.asked_with(["--help"]) == help_pages.asked_with(["--timeout", "5s", "--help"]) == usage.USAGE
+    assert help_pages.asked_with(["--timeout", "5s", "rm", "-h"]) == help_pages.page("rm")
     with pytest.raises(errors.UsageError, match="did you mean store"):
-        helping.asked_with(["add", "--help"])
+        help_pages.asked_with(["add", "--help"])
 
 
 @pytest.mark.parametrize("words", [

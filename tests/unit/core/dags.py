@@ -6,12 +6,12 @@ import hashlib
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core import dag, dagpb, unixfs
-from p2pfs.core.chunker import Cutter
-from p2pfs.core.cid import CID, DAG_PB, RAW
-from p2pfs.core.layout import BalancedLayout, Block, Link
-from p2pfs.core.multihash import SHA2_256, matches, multihash
-from p2pfs.core.profile import Profile
+from p2pfs.core.ipld import dag, dagpb, unixfs
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link
+from p2pfs.core.ipld.chunker import Cutter
+from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, matches, multihash
+from p2pfs.core.ipld.profile import Profile
 
 
 class Blocks:

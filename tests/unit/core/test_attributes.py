@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core import dag
-from p2pfs.core.directory import Entry, build_directory, build_symlink
-from p2pfs.core.layout import BalancedLayout, Block, Link, small_file
-from p2pfs.core.multihash import SHA2_256
-from p2pfs.core.profile import Profile
-from p2pfs.core.unixfs import encode_attributes
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link, small_file
+from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.multihash import SHA2_256
+from p2pfs.core.ipld.profile import Profile
+from p2pfs.core.ipld.unixfs import encode_attributes
 from tests.unit.core.dags import Blocks, raw
 
 BEGIN_S = 1655158632

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.audit import Live, Stand, Task, count_state, decide, is_in_charge, owners, wanted
 from p2pfs.core.health import Figures, total
+from p2pfs.core.repair.audit import Live, Stand, Task, count_state, decide, is_in_charge, owners, wanted
 
 BLOCK = b"\x12\x20" + bytes(32)
 ORDER = ("a", "b", "c", "d")

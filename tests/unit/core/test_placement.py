@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pfs.core.member import machine_of
 from p2pfs.core.placement import SHARDS, Candidate, Placement
+from p2pfs.core.swim.member import machine_of
 
 
 def ids(count: int, seed: int = 0) -> list[str]:

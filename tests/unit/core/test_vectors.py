@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core import branch, car, dag, varint
-from p2pfs.core.chunker import fixed_cuts
-from p2pfs.core.cid import CID
-from p2pfs.core.directory import Entry, build_directory, build_symlink
-from p2pfs.core.layout import BalancedLayout, Block, Link
-from p2pfs.core.profile import Profile, profile
+from p2pfs.core.ipld import branch, car, dag, varint
+from p2pfs.core.ipld.balanced import BalancedLayout, Block, Link
+from p2pfs.core.ipld.chunker import fixed_cuts
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import Entry, build_directory, build_symlink
+from p2pfs.core.ipld.profile import Profile, profile
 from tests.unit.core.dags import Blocks, add_file, content, node, sha256_of
 from tests.vectors import recipes
 

@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core import rights
+from p2pfs.core.auth import rights
 from p2pfs.net import certificates, tls
 from p2pfs.net.connection import connect
 from tests.sockets import material, running

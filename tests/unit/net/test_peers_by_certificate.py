@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from p2pfs import Client, errors
 from p2pfs.config import load
-from p2pfs.core import rights
-from p2pfs.core.rights import Right
+from p2pfs.core.auth import rights
+from p2pfs.core.auth.rights import Right
 from p2pfs.net import certificates, tls
 from p2pfs.node.members.identity import Identity
 from tests.sockets import material, running

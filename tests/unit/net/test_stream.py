@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core import wire
+from p2pfs.core.protocol import wire
 from p2pfs.net import stream as stream_module
 from p2pfs.net.stream import MAX_DESCRIPTORS, Limits, Stream
 from tests.sockets import IS_GREEN, SHORT, Script, Task, stream_pair

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core import wire
-from p2pfs.core.pins import MAX_NAME_BYTES
-from p2pfs.node.verbs.listing import fitting
+from p2pfs.core.meta.pins import MAX_NAME_BYTES
+from p2pfs.core.protocol import wire
+from p2pfs.node.handlers.list_pins import fitting
 
 
 @pytest.mark.parametrize("char", ["a", "\x01", "\u00e4", "\U0001f600", "\udcff"])

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.invitation import parse_token
+from p2pfs.core.auth.invitation import parse_token
 from p2pfs.net import certificates
 from p2pfs.node.members import invitations as module
 from p2pfs.node.members.invitations import Invitation, Invitations
@@ -199,7 +199,7 @@ def test_one_is_withdrawn_by_removing_its_file(data_dir: Path, clock: Clock) -> 
 def test_their_number_is_limited_until_one_expires(data_dir: Path, clock: Clock) -> None:
     node = opened(data_dir, clock)
     invite(node, lasts_s=60)
-    for _ in range(module.MOST_OPEN - 1):
+    for _ in range(module.MAX_OPEN - 1):
         invite(node)
     with pytest.raises(errors.Refused, match="are open already"):
         invite(node)

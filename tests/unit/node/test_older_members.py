@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.cid import CID, RAW
-from p2pfs.core.multihash import SHA2_512, multihash
-from p2pfs.node.verbs.importing import _check_members
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_512, multihash
+from p2pfs.node.handlers.import_car import _check_members
 
 BLOCK = CID(RAW, multihash(SHA2_512, b"x"))
 

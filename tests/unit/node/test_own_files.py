@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
+from p2pfs.node.members.generated_secret import COPY, FILE, load_own_secret
 from p2pfs.node.members.identity import KEY, Identity
-from p2pfs.node.members.own_secret import COPY, FILE, load_own_secret
 
 
 @pytest.mark.parametrize("name", [FILE, COPY])

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.hlc import stamp_of
-from p2pfs.core.pins import Pin
-from p2pfs.store.catalog import ACCEPT_LOSS, ANEW, COMPARED, Catalog
-from p2pfs.store.snapshot import read_snapshot
-from tests.unit.store.test_catalog import all_lines, everything, lose, pin
+from p2pfs.core.meta.hlc import stamp_of
+from p2pfs.core.meta.pins import Pin
+from p2pfs.store.meta.catalog import ACCEPT_LOSS, ANEW, COMPARED, Catalog
+from p2pfs.store.meta.catalog_dump import read_snapshot
+from tests.unit.store.meta.test_catalog import all_lines, everything, lose, pin
 
 PINS = [
     *(pin(number, f"name-{number % 5}", stamp_of(1000 + number), removed=not number % 4) for number in range(10)),
@@ -243,6 +243,6 @@ def test_a_syntax_error_is_not_a_full_disk(files: Files, monkeypatch: pytest.Mon
         with pytest.raises(errors.InternalError, match="syntax error"):
             catalog._select("FROM")
         assert not catalog.is_damaged
-    monkeypatch.setattr("p2pfs.store.database._LATER", "CREATE NONSENSE")
+    monkeypatch.setattr("p2pfs.store.meta.catalog_schema._LATER", "CREATE NONSENSE")
     with pytest.raises(errors.InternalError, match="syntax error"):
         Catalog(files.database)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from p2pfs.core.clock import Checkpoint
-from p2pfs.store.clock import FALLBACK, FILE, load_checkpoint, save_checkpoint
-from p2pfs.store.files import prepare_data_dir
+from p2pfs.core.meta.cluster_time import Checkpoint
+from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.store.meta.clock_file import FALLBACK, FILE, load_checkpoint, save_checkpoint
 
 SAVED = Checkpoint(1_800_000_000_000, 5000)
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.multihash import BLAKE3, SHA2_256, multihash, shard_of
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash, shard_of
 from p2pfs.store import layout
 
 

@@ -6,10 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.core.multihash import SHA2_256, multihash, shard_of
-from p2pfs.store import blockfile, files, folders
-from p2pfs.store.changes import Changes
-from p2pfs.store.disk import DiskStore
+from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
+from p2pfs.store import datadir
+from p2pfs.store.blocks import blockfile, folders
+from p2pfs.store.blocks.block_locks import BlockLocks
+from p2pfs.store.blocks.disk import DiskStore
 
 DATA = memoryview(b"contended")
 BLOCK = multihash(SHA2_256, DATA)
@@ -69,7 +70,7 @@ def test_a_count_waits_for_a_change_that_is_under_way(
     store: DiskStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     is_named, may_sync = threading.Event(), threading.Event()
-    real = files.sync_folder
+    real = datadir.sync_folder
 
     def sync_later(path: str) -> None:
         is_named.set()
@@ -79,13 +80,13 @@ def test_a_count_waits_for_a_change_that_is_under_way(
     store.put(BLOCK, DATA)
     store.delete(BLOCK)
     monkeypatch.setattr(blockfile, "sync_folder", sync_later)
-    settle = Changes.settle
+    settle = BlockLocks.settle
 
-    def settle_and_let_go(changes: Changes, shard: int) -> None:
+    def settle_and_let_go(changes: BlockLocks, shard: int) -> None:
         may_sync.set()
         settle(changes, shard)
 
-    monkeypatch.setattr(Changes, "settle", settle_and_let_go)
+    monkeypatch.setattr(BlockLocks, "settle", settle_and_let_go)
     putting = threading.Thread(target=store.put, args=(BLOCK, DATA))
     putting.start()
     assert is_named.wait(30)

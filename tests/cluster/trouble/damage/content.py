@@ -9,8 +9,8 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-from kit.cluster import Node
-from kit.s3 import ACCESS, Answer, Door, make_key
+from devtools.harness.cluster import Node
+from devtools.harness.s3 import ACCESS, Answer, S3Client, make_key
 from p2pfs import Client, errors
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
@@ -21,8 +21,8 @@ class Unreadable(Exception):
     """A node gave an error in place of an answer. A wrong answer is an AssertionError."""
 
 
-def door_of(node: Node) -> Door:
-    return Door([int(node.options["s3.listen"].rpartition(":")[2])])
+def door_of(node: Node) -> S3Client:
+    return S3Client([int(node.options["s3.listen"].rpartition(":")[2])])
 
 
 class Content:

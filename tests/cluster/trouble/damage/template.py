@@ -9,10 +9,10 @@ from collections import Counter
 from pathlib import Path
 from typing import NamedTuple
 
-from kit.cluster import Cluster, Node, free_port, wait_until
-from kit.raft import await_voters
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from devtools.harness.raft import await_voters
 from p2pfs import Client
-from p2pfs.store.snapshot import write_snapshot
+from p2pfs.store.meta.catalog_dump import write_snapshot
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_at_rest
 

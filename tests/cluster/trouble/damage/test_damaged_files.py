@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pytest
 
-from kit.cluster import ROOT, Node, wait_until
+from devtools.harness.cluster import ROOT, Node, wait_until
 from p2pfs import Client, errors
 from tests.cluster.trouble.damage.faults import KINDS, damage
 from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, garbage_of
@@ -58,7 +58,7 @@ ROWS = {
 WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss")
 """A socket, and a file that only the operator makes and whose content is not read."""
 DURING_A_REBUILD = ("ledger.sqlite.new",)
-"""Only a crash between two renames leaves it: tests/unit/store/test_ledger_recovery.py damages it there."""
+"""Only a crash between two renames leaves it: tests/unit/store/meta/test_ledger_recovery.py damages it there."""
 
 
 class Case(NamedTuple):

@@ -1,0 +1,82 @@
+"""`make bench`: what p2pfs costs, each figure beside the wanted one and a reference taken in the same minute.
+
+    python -m devtools.bench [--runs=N] [--size=MIB] [--json=FILE] [ROW...]
+
+The machine may be noisy and its disk may be slow: trust the ratios. Each figure is the median of the runs, with the
+smallest and the largest. `CPU s` is of all nodes and the client together; `node` and `client` are peaks of resident
+memory in MiB, `node` of the node that had the most. Wanted figures are for the full size (1024).
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shutil
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from devtools.bench.attack import attack
+from devtools.bench.auditing import audit
+from devtools.bench.aws import aws
+from devtools.bench.bench import FULL_MIB, Bench
+from devtools.bench.crowd import crowd
+from devtools.bench.daily import daily
+from devtools.bench.delay import delay
+from devtools.bench.encrypted import encrypted
+from devtools.bench.failover import failover
+from devtools.bench.four_clients import four
+from devtools.bench.growth import doubling, holes, sparse
+from devtools.bench.healing import heal
+from devtools.bench.inside import inside
+from devtools.bench.one_node import one
+from devtools.bench.references import ids, loopback
+from devtools.bench.s3 import lists, s3
+from devtools.bench.sharing import shared
+from devtools.bench.small_files import small
+from devtools.bench.starting import overhead, ready
+from devtools.bench.table import HEAD, line
+from devtools.bench.three_nodes import far, three
+from devtools.bench.web import http, unused
+from devtools.bench.workers import workers
+
+ROWS: dict[str, Callable[[Bench], None]] = {
+    row.__name__: row
+    for row in (loopback, ids, ready, overhead, unused, one, encrypted, three, far, small, crowd, four)
+}
+SLOW: dict[str, Callable[[Bench], None]] = {
+    row.__name__: row
+    for row in (
+        heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, lists, aws, shared, daily,
+        failover,
+    )
+}
+"""Minutes for each run, or more programs to install: only when asked for."""
+
+
+def main(arguments: list[str] | None = None) -> int:
+    """Run the rows that are wanted."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--runs", type=int, default=5, help="runs of each figure (5)")
+    parser.add_argument("--size", type=int, default=FULL_MIB, help=f"MiB of the big file ({FULL_MIB})")
+    parser.add_argument("--json", type=Path, help="write the table as JSON, too")
+    parser.add_argument("rows", nargs="*", choices=[[], *ROWS, *SLOW], metavar="ROW",
+                        help=f"of {', '.join(ROWS)} (the default is all these); {', '.join(SLOW)} (slow)")
+    wanted = parser.parse_args(arguments)
+    folder = Path(tempfile.mkdtemp(prefix="p2pfs-bench-"))
+    try:
+        bench = Bench(folder, wanted.size, wanted.runs)
+        bench.warm()
+        print(line(HEAD))
+        for name in wanted.rows or ROWS:
+            {**ROWS, **SLOW}[name](bench)
+        if wanted.json:
+            wanted.json.write_text(json.dumps([row.as_json() for row in bench.rows], indent=1))
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,56 @@
+"""A large object by the aws command, which sends and fetches it in parts: at the S3 door, and at SeaweedFS's."""
+
+from __future__ import annotations
+
+import filecmp
+import os
+from pathlib import Path
+
+from devtools.bench.bench import Bench, pids
+from devtools.bench.table import Series, Wanted
+from devtools.competitors.peer import Missing, environment
+from devtools.competitors.seaweedfs import SeaweedFS
+from devtools.harness.processes import Cost, measure
+from devtools.harness.s3 import ACCESS, SECRET, S3Client, serving
+
+SETTINGS = (
+    f"AWS_ACCESS_KEY_ID={ACCESS}", f"AWS_SECRET_ACCESS_KEY={SECRET}", "AWS_DEFAULT_REGION=us-east-1",
+    "AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null",
+)
+"""Its whole environment: it looks for nothing in the user's files, or at the address of a cloud."""
+OBJECT = "s3://bench/big"
+
+
+def aws(bench: Bench) -> None:
+    """Both keep two copies on three nodes. p2pfs gets the PUT at its first node, and the GET at its third."""
+    try:
+        program = environment("awscli", "aws")
+        SeaweedFS.version()
+    except Missing as missing:
+        raise RuntimeError(f"this row needs: {missing}") from None
+    put = Series("S3: PUT by aws, durable", bench.file_work, "SeaweedFS", Wanted("<", 1, True))
+    get = Series("S3: GET by aws at another node", bench.file_work, "SeaweedFS", Wanted("<=", 1.43, True))
+
+    def copy(source: str, target: str, port: int, daemons: list[int]) -> Cost:
+        os.sync()
+        bench.warm()
+        command = [program, f"--endpoint-url=http://127.0.0.1:{port}", "s3", "cp", "--only-show-errors", source, target]
+        return measure(["env", "-i", *SETTINGS, *command], daemons)
+
+    def there_and_back(place: Path, ports: list[int], daemons: list[int]) -> tuple[Cost, Cost]:
+        file, back = str(bench.file(place)), str(place / "back")
+        costs = copy(file, OBJECT, ports[0], daemons), copy(OBJECT, back, ports[-1], daemons)
+        if not filecmp.cmp(file, back, shallow=False):
+            raise RuntimeError("another file came back")
+        return costs
+
+    for _ in range(bench.runs):
+        with bench.place() as place, serving(place / "nodes") as (cluster, ports):
+            S3Client(ports)("PUT", "/bench")
+            ours = there_and_back(place, ports, pids(cluster))
+        with bench.place() as place, SeaweedFS(place) as seaweedfs:
+            theirs = there_and_back(place, [seaweedfs.serve_s3()], [])
+        for series, cost, reference in zip((put, get), ours, theirs, strict=True):
+            series.add(cost, reference.seconds)
+    bench.add(put.row())
+    bench.add(get.row())

@@ -1,0 +1,68 @@
+"""Rows of what people do each day with many files and many names."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+
+from devtools.bench.bench import Bench, cli
+from devtools.bench.machine import small_tree
+from devtools.bench.table import Row, Wanted
+from devtools.harness.cluster import CLI, Cluster, Node
+from devtools.scale.layout import fill_pins
+
+FILES = 100_000
+"""Of 4 KiB, in one directory; and so many names."""
+CHANGED = 10
+TRIES = 5
+
+
+def daily(bench: Bench) -> None:
+    """Store a large directory beside a smaller one, make a copy of it equal again, list names and complete one."""
+    names = ("small", "large", "client", "first", "next", "ls", "completion")
+    rows: dict[str, list[float]] = {name: [] for name in names}
+    count = bench.scaled(FILES, 100)
+    for _ in range(bench.runs):
+        with bench.place() as place, Cluster(place, 1) as cluster:
+            for name, number in (("small", count // 10), ("large", count)):
+                bench.warm()
+                cost = cli(cluster, 0, "store", str(small_tree(place / name, number)))
+                rows[name].append(1000 * cost.seconds / number)
+            rows["client"].append(cost.client_mib)
+            cli(cluster, 0, "get", "large", str(place / "back"))
+            for name in ("first", "next"):
+                for path in sorted((place / "back").iterdir())[::count // CHANGED]:
+                    path.write_bytes(os.urandom(4096))
+                os.sync()
+                rows[name].append(cli(cluster, 0, "get", "large", str(place / "back"), "--update").seconds)
+        with bench.place() as place, Cluster(place, 1) as cluster:
+            node = cluster[0]
+            node.stop()
+            fill_pins(node.data_dir, count)
+            node.start()
+            node.cli("audit", "--wait", timeout=600)
+            for _ in range(TRIES):
+                rows["ls"].append(first_line_s(node, "ls"))
+                rows["completion"].append(first_line_s(node, "__complete", "bash", "p2pfs-cli get ", ""))
+    bench.add(Row(f"store {count:,} x 4 KiB, each", "ms", rows["large"], None, f"of {count // 10:,}", rows["small"]))
+    bench.add(Row("memory of its client", "MiB", rows["client"], Wanted("<", 60)))
+    bench.add(Row(f"get --update of it, {CHANGED} files changed", "s", rows["next"], Wanted("<", 3)))
+    bench.add(Row("the first one after a get", "s", rows["first"], Wanted("<", 3)))
+    bench.add(Row(f"ls of {count:,} names: the first line", "s", rows["ls"], Wanted("<", 0.2)))
+    bench.add(Row("completion of a name out of them", "s", rows["completion"], Wanted("<", 0.15)))
+
+
+def first_line_s(node: Node, *words: str) -> float:
+    """Until a command prints something. Raises RuntimeError when it does not."""
+    begin = time.monotonic()
+    command = [sys.executable, str(CLI), *words]
+    environment = {**os.environ, "P2PFS_NODE": str(node.control)}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as process:
+        assert process.stdout is not None
+        line, seconds = process.stdout.readline(), time.monotonic() - begin
+        process.stdout.read()
+    if not line:
+        raise RuntimeError(f"{words[0]} printed nothing")
+    return seconds

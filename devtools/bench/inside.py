@@ -1,0 +1,118 @@
+"""The row that decides which process serves HTTP: one of its own, as it is, or the node's, as this program has it.
+
+Run in place of `bin/p2pfs-node`, it is a node whose hub serves HTTP, too, and reads blocks without a socket
+between them. docs/RUNTIME.md says what came of it.
+"""
+
+from __future__ import annotations
+
+if __name__ == "__main__":
+    import sys
+
+    sys.path[0] = __file__.rpartition("/devtools/")[0]  # where `devtools` is, not what is beside this file
+
+    import p2pfs.patched  # noqa: F401
+
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from devtools.bench.bench import Bench
+from devtools.bench.machine import random_file
+from devtools.bench.table import Row, Series
+from devtools.bench.web import READING, SMALL_BYTES, curl, store, url_of, wrk
+from devtools.harness.cluster import Cluster
+from p2pfs import Client
+
+CLIENTS = 200
+PROBES = 200
+PROBE_PAUSE_S = 0.02
+
+
+def inside(bench: Bench) -> None:
+    """Both, in turn: one client, many small requests, and how soon the node answers others meanwhile."""
+    kinds = {"a process of its own": None, "the node's process": Path(__file__)}
+    big = {kind: Series(f"HTTP get, served by {kind}", bench.file_work) for kind in kinds}
+    rates: dict[str, list[float]] = {kind: [] for kind in kinds}
+    slowest: dict[str, list[float]] = {kind: [] for kind in kinds}
+    for _ in range(bench.runs):
+        for kind, program in kinds.items():
+            with bench.place() as place:
+                cluster = Cluster(place, 1, **READING)
+                cluster[0].program = program or cluster[0].program
+                with cluster:
+                    file, small = bench.file(place), random_file(place / "small.bin", SMALL_BYTES)
+                    url, path, small_path = url_of(cluster), store(cluster, file), store(cluster, small)
+                    curl(f"{url}{small_path}", place / "first")
+                    pids = [cluster[0].process.pid] if cluster[0].process else []
+                    big[kind].add(curl(f"{url}{path}", place / "big", pids))
+                    rates[kind].append(wrk(f"{url}{small_path}")[0])
+                    slowest[kind].append(probe_ms(cluster, f"{url}{path}"))
+    for kind in kinds:
+        bench.add(big[kind].row())
+        bench.add(Row(f"64 KiB file, 64 connections, {kind}", "a s", rates[kind]))
+        bench.add(Row(f"answer of the node while {CLIENTS} get, {kind}", "ms", slowest[kind],
+                      note=f"the slowest of a hundred questions, of {PROBES}"))
+
+
+def probe_ms(cluster: Cluster, url: str) -> float:
+    """Milliseconds that the slowest of a hundred questions to the node takes, while many clients download."""
+    words = ["curl", "--no-progress-meter", "--parallel", "--parallel-max", str(CLIENTS), "--parallel-immediate"]
+    for _ in range(CLIENTS):
+        words += ["--output", "/dev/null", url]
+    taken = []
+    with subprocess.Popen(words) as clients, Client(str(cluster[0].control)) as client:
+        time.sleep(0.5)
+        for _ in range(PROBES):
+            begin = time.monotonic()
+            client.peers()
+            taken.append(1000 * (time.monotonic() - begin))
+            time.sleep(PROBE_PAUSE_S)
+        clients.kill()
+    return statistics.quantiles(taken, n=100)[-1]
+
+
+def main() -> None:
+    """A node that serves HTTP itself."""
+    from p2pfs import daemon, green
+    from p2pfs.core.ipld.cid import CID
+    from p2pfs.gateway.common.authentication import Authenticator
+    from p2pfs.gateway.common.node_client import NodeClient as Client
+    from p2pfs.gateway.http.server import HttpServer
+    from p2pfs.gateway.router import Router
+    from p2pfs.node import gateway_process
+    from p2pfs.node.node import Node
+
+    class Direct(Client):
+        def read(self, ref: Any, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
+            reader = services[0].reader
+            yield from reader.stream(CID.parse(str(ref)), offset, offset + (length or 0))
+
+    class Inside(gateway_process.GatewayProcesses):
+        def _serve(self) -> float:
+            node = Direct(str(self._config.control_path))
+            site = Router(node)
+            site.admission = Authenticator(node, self._config.gateway.anonymous)
+            assert self._listener is not None
+            HttpServer(self._listener, site).start()
+            green.sleep(1e6)
+            return 0.0
+
+    services: list[Any] = []
+    begin = Node._begin
+
+    def begin_with_services(self: Node) -> None:
+        services.append(self.services)
+        begin(self)
+
+    Node._begin = begin_with_services  # type: ignore[method-assign]
+    sys.modules["p2pfs.node.node"].GatewayProcesses = Inside  # type: ignore[attr-defined]
+    sys.exit(daemon.main())
+
+
+if __name__ == "__main__":
+    main()

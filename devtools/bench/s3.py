@@ -1,0 +1,134 @@
+"""Rows of the S3 door: small objects by many clients, and a listing out of many."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import json
+import statistics
+import time
+from pathlib import Path
+
+from devtools.bench.bench import Bench, pids
+from devtools.bench.table import Row, Wanted
+from devtools.bench.web import wrk
+from devtools.competitors.peer import Missing
+from devtools.competitors.seaweedfs import SeaweedFS
+from devtools.harness.cluster import Cluster
+from devtools.harness.processes import cpu_s
+from devtools.harness.s3 import S3Client, serving
+from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3.rows import OBJECT, to_object
+
+CLIENTS = 32
+LEAST = {"PUT": 1000, "GET": 2000}
+"""Objects a second that are wanted."""
+SMALL_BYTES = 4096
+LISTS = 30
+MAX_PUTS = 5000
+"""A second: so many are signed beforehand."""
+SCRIPT = """
+local heads, number = {{}}, 0
+for head in io.open("{heads}"):read("*a"):gmatch("[^|]+") do heads[#heads + 1] = head end
+request = function()
+  number = number + 1
+  return heads[(number - 1) % #heads + 1] .. {body}
+end
+"""
+BODY = f'string.format("%012d", number) .. string.rep("x", {SMALL_BYTES - 12})'
+
+
+def s3(bench: Bench) -> None:
+    """Small objects on three nodes with two copies, all through the first; beside SeaweedFS, where that is."""
+    rates, costs, references = (collections.defaultdict[str, list[float]](list) for _ in range(3))
+    for _ in range(bench.runs):
+        with bench.place() as place, serving(place / "nodes") as (cluster, ports):
+            S3Client(ports)("PUT", "/bench")
+            for method in LEAST:
+                rate, cost = small(bench, place, pids(cluster), ports[0], method)
+                rates[method].append(rate)
+                costs[method].append(cost)
+        with contextlib.suppress(Missing), bench.place() as place, SeaweedFS(place) as seaweedfs:
+            port = seaweedfs.serve_s3()
+            for method in LEAST:
+                references[method].append(small(bench, place, [], port, method)[0])
+    for method, least in LEAST.items():
+        bench.add(Row(f"S3: {method} of {SMALL_BYTES // 1024} KiB, {CLIENTS} clients", "objects/s", rates[method],
+                      Wanted(">=", least), "SeaweedFS", references[method], costs[method], "1000 objects"))
+
+
+def lists(bench: Bench) -> None:
+    """Pages out of a million keys in a thousand folders, which have just come."""
+    with bench.place() as place, serving(place / "nodes") as (cluster, ports):
+        door = S3Client(ports[:1])
+        door("PUT", "/bench")
+        door("PUT", "/bench/small/0", bytes(SMALL_BYTES))
+        there = fill(cluster, bench.scaled(1_000_000, 2000))
+        keys = [list_ms(ports[0], there) for _ in range(bench.runs)]
+        folders = [page_ms(door, {"delimiter": "/"}, "}CommonPrefixes", min(there // 1000, 1000)) for _ in keys]
+    bench.add(Row(f"S3: list 1000 keys of {there:,}", "ms", keys, Wanted("<", 20)))
+    bench.add(Row("S3: list their folders, 1000 keys in each", "ms", folders))
+
+
+def small(bench: Bench, place: Path, daemons: list[int], port: int, method: str) -> tuple[float, float]:
+    """Requests a second, and CPU seconds of all nodes for a thousand of them.
+
+    Each PUT has a new key and new content; GETs go through all that these left.
+    """
+    door, seconds = S3Client([port]), bench.scaled(20)
+    keys = [f"small/{number}" for number in range(MAX_PUTS * seconds)] if method == "PUT" else listed(door, "small/")
+    heads, script = place / "heads", place / "small.lua"
+    heads.write_bytes("|".join(head(door, port, method, f"/bench/{key}") for key in keys).encode())
+    script.write_text(SCRIPT.format(heads=heads, body=BODY if method == "PUT" else '""'))
+    bench.warm()
+    before = cpu_s(daemons)
+    rate, _ = wrk(f"http://127.0.0.1:{port}", CLIENTS, seconds, "--script", str(script))
+    return rate, 1000 * (cpu_s(daemons) - before) / (rate * seconds)
+
+
+def head(door: S3Client, port: int, method: str, path: str) -> str:
+    """Of a signed request for a small object."""
+    fields = door.sign(port, method, path) | ({"content-length": str(SMALL_BYTES)} if method == "PUT" else {})
+    return "\r\n".join([f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "\r\n"])
+
+
+def listed(door: S3Client, prefix: str) -> list[str]:
+    """All keys that begin so."""
+    keys = [prefix]
+    while page := door("GET", "/bench", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
+        keys += page
+    return keys[1:]
+
+
+def fill(cluster: Cluster, count: int) -> int:
+    """Make copies of one object, by the thousand; their number."""
+    at = 0
+    with NodeClient(str(cluster[0].control)) as node:
+        model = to_object(node.rows(after=RowKey(OBJECT, "bench", "small/"), limit=1)["rows"][0])
+        while at < count:
+            made = [model.but(key=key_of(number)) for number in range(at, at + 1000)]
+            node.change(Change(tuple((it.place("bench"), it.value()) for it in made)))
+            at += len(made)
+    return at
+
+
+def list_ms(port: int, count: int) -> float:
+    """Median time of a page of a thousand keys, from anywhere among so many."""
+    starts = range(0, count - 1000, count // LISTS)
+    return statistics.median(page_ms(S3Client([port]), {"start-after": key_of(at)}, "}Key", 1000) for at in starts)
+
+
+def page_ms(door: S3Client, query: dict[str, str], entry: str, entries: int) -> float:
+    """The time of one page of what `fill` made. Raises RuntimeError unless it has so many such entries."""
+    begin = time.monotonic()
+    answer = door("GET", "/bench", query={"list-type": "2", "prefix": "many/", **query})
+    seconds = time.monotonic() - begin
+    if len(answer.texts(entry)) != entries:
+        raise RuntimeError(json.dumps([answer.status, answer.body[:300].decode()]))
+    return 1000 * seconds
+
+
+def key_of(number: int) -> str:
+    """Of one of many objects."""
+    return f"many/{number // 1000:06}/{number % 1000:03}"

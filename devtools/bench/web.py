@@ -1,0 +1,188 @@
+"""Rows of the HTTP door: files beside nginx with the same ones, many clients, idle ones, and what it costs unused."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from devtools.bench.bench import Bench, cli
+from devtools.bench.machine import random_file
+from devtools.bench.table import Row, Series, Wanted
+from devtools.competitors.peer import Missing, Peer
+from devtools.competitors.seaweedfs import SeaweedFS
+from devtools.harness.cluster import Cluster, free_port, wait_until
+from devtools.harness.processes import MIB, Cost, measure, peak_mib
+from p2pfs import Client
+
+READING = {"gateway__listen": "127.0.0.1:0", "gateway__anonymous": "read"}
+SMALL_BYTES = 64 * 1024
+WRK = ("wrk", "--threads", "1", "--connections", "64", "--latency", "--duration")
+WRK_S = 5
+IDLE = 1000
+NGINX = """
+daemon off; pid nginx.pid; worker_processes 2; error_log error.log; {user}
+events {{}}
+http {{
+    access_log off; sendfile on; tcp_nopush on;
+    client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
+    server {{ listen 127.0.0.1:{port}; root files; }}
+}}
+"""
+
+
+@contextlib.contextmanager
+def nginx(folder: Path, *files: Path) -> Iterator[str]:
+    """nginx with links to these files; the URL that they are below. Raises RuntimeError where it is not installed."""
+    for program, package in (("nginx", "nginx-light"), ("curl", "curl"), ("wrk", "wrk")):
+        if shutil.which(program) is None:
+            raise RuntimeError(f"{program} is needed: apt-get install {package}")
+    port, user = free_port(), "user root;" if os.geteuid() == 0 else ""
+    for name in ("files", "temp"):
+        (folder / name).mkdir(parents=True)
+    for file in files:
+        os.link(file, folder / "files" / file.name)
+    (folder / "nginx.conf").write_text(NGINX.format(port=port, user=user))
+    with subprocess.Popen(["nginx", "-p", str(folder), "-c", "nginx.conf"], stderr=subprocess.DEVNULL) as process:
+        try:
+            wait_until(lambda: _answers(port), 10.0, "nginx answers")
+            yield f"http://127.0.0.1:{port}"
+        finally:
+            process.terminate()
+
+
+def _answers(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+def url_of(cluster: Cluster, number: int = 0) -> str:
+    """Where a node's HTTP door is."""
+    with Client(str(cluster[number].control)) as client:
+        return client.token(role="read", expires_s=60).url.rstrip("/")
+
+
+def store(cluster: Cluster, file: Path) -> str:
+    """The path of a stored file behind the door."""
+    return f"/ipfs/{cluster[0].json('store', str(file))[0]['cid']}"
+
+
+def http(bench: Bench) -> None:
+    """A big file by curl, a small one by many connections, and clients that only wait."""
+    big = Series("HTTP: get by curl to a new file, verified", bench.file_work, "nginx", Wanted("<=", 1.67, True))
+    beside_filer = Series("the same beside SeaweedFS's filer", bench.file_work, "SeaweedFS", Wanted("<", 1, True))
+    rates, their_rates, slowest, busy, idle = [], [], [], [], []
+    has_seaweedfs = is_installed(SeaweedFS)
+    for _ in range(bench.runs):
+        with bench.place() as place, Cluster(place, 1, **READING) as cluster:
+            file, small = bench.file(place), random_file(place / "small.bin", SMALL_BYTES)
+            with nginx(place / "nginx", file, small) as theirs:
+                ours, path, small_path = url_of(cluster), store(cluster, file), store(cluster, small)
+                curl(f"{ours}{small_path}", place / "first")  # the process of the door starts
+                pids = [process.pid for process in [cluster[0].process] if process is not None]
+                reference_s = curl(f"{theirs}/{file.name}", place / "theirs").seconds
+                big.add(curl(f"{ours}{path}", place / "ours", pids), reference_s)
+                if has_seaweedfs:
+                    filer_s = by_filer(place, file, bench.warm)
+                    bench.warm()
+                    curl(f"{ours}{path}", Path(os.devnull))  # theirs was written just now, and is in memory
+                    beside_filer.add(curl(f"{ours}{path}", place / "again", pids), filer_s)
+                their_rates.append(wrk(f"{theirs}/{small.name}")[0])
+                rate, p99_ms = wrk(f"{ours}{small_path}")
+                rates.append(rate)
+                slowest.append(p99_ms)
+                busy.append(while_storing(cluster, file, f"{ours}{small_path}"))
+                idle.append(idle_mib(pids[0], ours))
+    bench.add(big.row())
+    if has_seaweedfs:
+        bench.add(beside_filer.row())
+    bench.add(Row("HTTP: 64 KiB file, 64 connections", "a s", rates, Wanted(">=", 1500), "nginx", their_rates))
+    bench.add(Row("its slowest of a hundred", "ms", slowest, Wanted("<", 80)))
+    bench.add(Row("the same by 4 connections, while the node stores", "ms", busy, Wanted("<", 250)))
+    bench.add(Row(f"{IDLE} idle connections", "MiB", idle, Wanted("<", 40)))
+
+
+def is_installed(peer: type[Peer]) -> bool:
+    """Can it be started here? If not, the command that installs it is said."""
+    try:
+        peer.version()
+    except Missing as missing:
+        print(f"{peer.name} is missing: {missing}", file=sys.stderr)
+        return False
+    return True
+
+
+def by_filer(place: Path, file: Path, warm: Callable[[], None]) -> float:
+    """Seconds of a GET of the file from SeaweedFS's filer, with warm memory."""
+    (place / "seaweedfs").mkdir()
+    with SeaweedFS(place / "seaweedfs") as filer:
+        filer.store(file)
+        os.sync()
+        warm()
+        return filer.fetch(file, place / "from-filer").seconds
+
+
+def curl(url: str, target: Path, daemons: list[int] | None = None) -> Cost:
+    """One GET into a new file, on a disk that has nothing else to write."""
+    os.sync()
+    return measure(["curl", "--silent", "--fail", "--output", str(target), url], daemons or [])
+
+
+def wrk(url: str, connections: int = 64, seconds: int = WRK_S, *more: str) -> tuple[float, float]:
+    """Requests a second, and milliseconds that the slowest of a hundred took. Raises RuntimeError for wrong answers."""
+    words = [*WRK, str(seconds), "--connections", str(connections), *more, url]
+    said = subprocess.run(words, capture_output=True, text=True, check=True, timeout=seconds + 60).stdout
+    if "Non-2xx" in said or "Socket errors" in said:
+        raise RuntimeError(said)
+    found = re.search(r"99%\s+([\d.]+)(us|ms|s)", said)
+    rate = re.search(r"Requests/sec:\s+([\d.]+)", said)
+    assert found is not None and rate is not None, said
+    return float(rate[1]), float(found[1]) * {"us": 0.001, "ms": 1.0, "s": 1000.0}[found[2]]
+
+
+def while_storing(cluster: Cluster, file: Path, url: str) -> float:
+    """Milliseconds of the slowest of a hundred gets, while the node stores as fast as it can."""
+    other = random_file(file.with_name("other.bin"), file.stat().st_size)
+    storing = threading.Thread(target=cli, args=(cluster, 0, "store", str(other)))
+    storing.start()
+    try:
+        return wrk(url, 4, 1)[1]
+    finally:
+        storing.join()
+
+
+def idle_mib(node: int, url: str) -> float:
+    """What clients that connected, asked once and wait add to the node's family."""
+    host, _, port = url.partition("://")[2].partition(":")
+    before = peak_mib(node)
+    clients = [socket.create_connection((host, int(port)), 10) for _ in range(IDLE)]
+    try:
+        for client in clients:
+            client.sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
+        for client in clients:
+            client.recv(1000)
+        return peak_mib(node) - before
+    finally:
+        for client in clients:
+            client.close()
+
+
+def unused(bench: Bench) -> None:
+    """What the door adds to a node that nobody asks by HTTP: start and memory."""
+    start, start_without, memory, memory_without = [], [], [], []
+    for _ in range(5 * bench.runs):
+        for options, times, sizes in ((READING, start, memory), ({}, start_without, memory_without)):
+            with bench.place() as place:
+                node = Cluster(place, 1, **options)[0].start()
+                times.append(1000 * node.ready_s)
+                sizes.append(node.memory() / MIB)
+                node.stop()
+    bench.add(Row("start to READY with an HTTP door", "ms", start, None, "without", start_without))
+    bench.add(Row("memory with an HTTP door, unused", "MiB", memory, None, "without", memory_without))

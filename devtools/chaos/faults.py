@@ -1,0 +1,343 @@
+"""What is done to the nodes, and the plan of it, which the seed alone fixes.
+
+Two lanes run beside each other. `trouble` takes nodes away for a while (killed, paused, cut off, slow, full, with a
+wrong clock, without its disk) and gives them back. `damage` destroys data on one node; before it touches another one,
+the cluster has to have healed, for no more than `write_quorum - 1` disks may be hurt at once. Damage that
+together with trouble could lose acknowledged changes of buckets waits for all voters, and trouble waits for it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import shutil
+import signal
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from devtools.chaos import restores
+from devtools.chaos.fork import Forks
+from devtools.chaos.world import RECOVER_S, World
+from devtools.harness.clocks import DAY_S
+from devtools.harness.cluster import Node, wait_until
+from devtools.harness.disk_census import Disk
+from p2pfs import Client, errors
+from p2pfs.core.raft.voter_selection import wanted_keepers
+
+TROUBLE = ("kill", "pause", "split", "oneway", "slow", "full", "clock", "jump", "readonly", "unmount")
+DAMAGE = ("flip", "truncate", "vanish", "catalog", "wipe", "page", "restore", "rollback", "fork")
+ALL = (*TROUBLE, *DAMAGE)
+OWNING = ("kill", "pause", "full", "clock", "jump", "readonly", "unmount", "catalog", "wipe", "page", "restore")
+"""Faults that no other one may be mixed with on the same node."""
+NOTICED_S = 60.0
+"""By then all members know of a disk that fails."""
+MAX_DAMAGED = 12
+"""Blocks that one fault damages."""
+JUMP_S = 40 * DAY_S
+PAGE_BYTES = 4096
+BALLAST_BYTES = 64 << 20
+"""A disk is shrunk to so much free space before it is filled: gigabytes would take longer than the fault."""
+
+
+class Step(NamedTuple):
+    """One fault of the plan."""
+
+    kind: str
+    nodes: tuple[int, ...]
+    """Numbers of the nodes that it hurts, 0 for the first."""
+    hold_s: float
+    gap_s: float
+    """Before the next one of the lane."""
+    dice: float
+    """0 to 1: whatever else has to be chosen."""
+
+    @property
+    def is_damage(self) -> bool:
+        """It destroys data; else it is trouble, which ends."""
+        return self.kind in DAMAGE
+
+    @property
+    def is_exclusive(self) -> bool:
+        """It needs all voters, and no trouble meanwhile."""
+        return self.kind in ("rollback", "fork") or (self.kind == "restore" and len(self.nodes) > 1)
+
+    def __str__(self) -> str:
+        return f"{self.kind} {','.join(chr(ord('a') + number) for number in self.nodes)} for {self.hold_s:.1f} s"
+
+
+def plan(seed: int, lane: Sequence[str], size: int) -> Iterator[Step]:
+    """The endless plan of one lane, for so many nodes. The same for the same arguments."""
+    dice = random.Random(f"{seed}/{'/'.join(lane)}/{size}")
+    minority = max(1, (wanted_keepers(size) - 1) // 2)
+    max_nodes = {"kill": size, "pause": 2, "split": max(1, size // 2), "slow": size, "restore": minority}
+    kinds: list[str] = []
+    while lane:
+        kinds = kinds or dice.sample(lane, len(lane))  # in rounds, so that a short run has many of them
+        kind = kinds.pop()
+        most = max_nodes.get(kind, 1)
+        # Mostly one: several at once are rarer in life, too.
+        count = dice.choice((1, 1, 1, min(2, most), most))
+        nodes = tuple(sorted(dice.sample(range(size), count)))
+        yield Step(kind, nodes, dice.uniform(1, 4) if dice.random() < 0.6 else dice.uniform(4, 12),
+                   dice.uniform(5, 8), dice.random())
+
+
+def lanes(seed: int, kinds: Sequence[str], size: int) -> dict[str, Iterator[Step]]:
+    """Both lanes, with the wanted kinds of faults only."""
+    return {"trouble": plan(seed, [kind for kind in TROUBLE if kind in kinds], size),
+            "damage": plan(seed, [kind for kind in DAMAGE if kind in kinds], size)}
+
+
+class Faults:
+    """Does what a Step says, and undoes it. `leave` is set when the run is over."""
+
+    def __init__(self, world: World, leave: threading.Event, census: Callable[[Node], Disk]) -> None:
+        self._world = world
+        self._leave = leave
+        self._census = census
+        self._play: dict[str, Callable[[list[Node], Step], None]] = {
+            "kill": self._kill, "pause": self._pause, "split": self._split, "oneway": self._one_way,
+            "slow": self._slow, "full": self._full, "clock": self._clock, "readonly": self._disk, "unmount": self._disk,
+            "flip": self._blocks, "truncate": self._blocks, "vanish": self._blocks, "catalog": self._catalog,
+            "wipe": self._wipe, "jump": self._jump, "page": self._page, "restore": self._restore,
+            "rollback": self._rollback, "fork": self._fork,
+        }
+        self._trouble = threading.Lock()
+        self.forks = Forks(world)
+        self.damaged: list[Path] = []
+        """Block files that were damaged since this was emptied last."""
+
+    def possible(self, kinds: Sequence[str]) -> list[str]:
+        """Those of the kinds that can be played here; what cannot is remarked."""
+        world = self._world
+        lacking = {}
+        if not world.has_netns:
+            lacking = dict.fromkeys(("split", "oneway", "slow"), "network namespaces")
+        elif not world.has_detours:
+            lacking = {"slow": "/dev/net/tun and policy routing"}
+        if not world.has_disks:
+            lacking |= dict.fromkeys(("readonly", "unmount"), "disks of their own")
+        if not world.has_clocks:
+            lacking |= dict.fromkeys(("clock", "jump"), "libfaketime")
+        for kind in kinds:
+            if kind in lacking:
+                world.remarks.append(f"{kind} is left out: it needs {lacking[kind]}")
+        return [kind for kind in kinds if kind not in lacking]
+
+    def play(self, step: Step) -> bool:
+        """One fault, from its begin to its end; trouble is over on return, damage is done. False: the run is over."""
+        nodes = [self._world.nodes[number] for number in step.nodes]
+        with self._trouble if step.is_exclusive or not step.is_damage else contextlib.nullcontext():
+            if self._leave.is_set():
+                return False
+            if step.is_exclusive:
+                voters = self._world.await_voters()
+                nodes = [voters[(step.nodes[0] + number) % len(voters)] for number in range(len(nodes))]
+            with self._world.owning(nodes if step.kind in OWNING else []), self._world.hurting(nodes):
+                self._play[step.kind](nodes, step)
+            if step.is_exclusive:
+                self._world.await_voters()
+        return True
+
+    def _hold(self, step: Step) -> None:
+        self._leave.wait(step.hold_s)
+
+    # --- trouble -------------------------------------------------------------------------------------
+
+    def _kill(self, nodes: list[Node], step: Step) -> None:
+        for node in nodes:
+            node.kill()
+        self._hold(step)
+        for node in nodes:
+            node.start()
+
+    def _pause(self, nodes: list[Node], step: Step) -> None:
+        for node in nodes:
+            node.signal(signal.SIGSTOP)
+        self._hold(step)
+        for node in nodes:
+            node.signal(signal.SIGCONT)
+
+    def _split(self, nodes: list[Node], step: Step) -> None:
+        others = [node for node in self._world.nodes if node not in nodes]
+        pairs = [(a, b) for a in nodes for b in others]
+        with contextlib.ExitStack() as stack:
+            for a, b in [*pairs, *((b, a) for a, b in pairs)]:
+                stack.enter_context(self._world.cut(a, b))
+            self._hold(step)
+
+    def _one_way(self, nodes: list[Node], step: Step) -> None:
+        """What these nodes send is lost, for all others or for one; what is sent to them arrives."""
+        others = [node for node in self._world.nodes if node not in nodes]
+        with contextlib.ExitStack() as stack:
+            for node in nodes:
+                for other in others if step.dice < 0.5 else others[:1]:
+                    stack.enter_context(self._world.cut(node, other))
+            self._hold(step)
+
+    def _slow(self, nodes: list[Node], step: Step) -> None:
+        with contextlib.ExitStack() as stack:
+            for node in nodes:
+                stack.enter_context(self._world.slow(node, 0.005 + 0.15 * step.dice, 0.08 * step.dice))
+            self._hold(step)
+
+    def _full(self, nodes: list[Node], step: Step) -> None:
+        """The disk itself is full, or, half of the time and without disks of their own, max_size is reached."""
+        for node in nodes:
+            if self._world.has_disks and step.dice < 0.5:
+                self._world.resize_disk(node, shutil.disk_usage(node.data_dir).used + BALLAST_BYTES)
+                fill(node.data_dir / "ballast")
+            else:
+                self._world.set_max_size(node, 1)
+                node.signal(signal.SIGHUP)
+        self._hold(step)
+        for node in nodes:
+            (node.data_dir / "ballast").unlink(missing_ok=True)
+            if self._world.has_disks:
+                self._world.resize_disk(node)
+            self._world.set_max_size(node, 0)
+            node.signal(signal.SIGHUP)
+
+    def _clock(self, nodes: list[Node], step: Step) -> None:
+        """Up to two hours forward or back."""
+        self._shift(nodes[0], (2 * step.dice - 1) * 7200, step)
+
+    def _jump(self, nodes: list[Node], step: Step) -> None:
+        """Beyond retention and lifecycle rule, or as far back. A voter is made the leader, which applies the rule."""
+        nodes[0].cli("--timeout=20s", "ledger", "transfer-leader", nodes[0].name, check=False)
+        self._shift(nodes[0], JUMP_S if step.dice < 0.6 else -JUMP_S, step._replace(hold_s=step.hold_s + 4))
+
+    def _shift(self, node: Node, ahead_s: float, step: Step) -> None:
+        clock = self._world.clocks[node.name]
+        if ahead_s > 0:
+            self._world.were_ahead.add(node.name)
+        clock.shift(ahead_s)
+        self._hold(step)
+        clock.shift(0)
+
+    def _disk(self, nodes: list[Node], step: Step) -> None:
+        """The file system becomes read-only, or is unmounted under the running node, until the others say so."""
+        with contextlib.ExitStack() as stack:
+            for node in nodes:
+                stack.enter_context(self._world.failing_disk(node, step.kind == "unmount"))
+            witness = next(node for node in self._world.nodes if node not in nodes)
+            names = {node.name for node in nodes}
+            wait_until(lambda: names <= diskless(witness), NOTICED_S, f"{witness.name} hears of the disks of {names}")
+            self._hold(step)
+
+    # --- damage --------------------------------------------------------------------------------------
+
+    def _blocks(self, nodes: list[Node], step: Step) -> None:
+        dice = random.Random(step.dice)
+        for node in nodes:
+            paths = sorted(self._census(node).blocks.values())
+            for path in dice.sample(paths, min(len(paths), dice.randint(1, MAX_DAMAGED))):
+                with contextlib.suppress(FileNotFoundError):  # collected meanwhile
+                    damage(path, step.kind, dice)
+                    self.damaged.append(path)
+
+    def _catalog(self, nodes: list[Node], step: Step) -> None:
+        for node in nodes:
+            node.kill()
+            path = node.data_dir / "catalog.sqlite"
+            if step.dice < 0.3:
+                path.unlink()
+            else:
+                with path.open("r+b") as file:
+                    for page in range(0, path.stat().st_size, 4096):
+                        file.seek(page)
+                        file.write(random.Random(step.dice).randbytes(200))
+            node.start()
+
+    def _wipe(self, nodes: list[Node], step: Step) -> None:
+        """The disk is lost; a new one gets the node's identity."""
+        for node in nodes:
+            node.kill()
+            self.damaged += self._census(node).blocks.values()
+            shutil.rmtree(node.data_dir / "blocks")
+            for path in (*node.data_dir.glob("catalog*"), *node.data_dir.glob("usage*")):
+                path.unlink()
+            node.start()
+
+    def _page(self, nodes: list[Node], step: Step) -> None:
+        """A page of the ledger becomes zeros or noise, under the running node or while it is down."""
+        (node,), dice = nodes, random.Random(step.dice)
+        is_down, path = dice.random() < 0.5, node.data_dir / "ledger.sqlite"
+        if is_down:
+            node.stop()  # cleanly: the write-ahead log would replace most pages
+        with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:  # it is being replaced
+            file.seek(PAGE_BYTES * dice.randrange(max(1, path.stat().st_size // PAGE_BYTES)))
+            file.write(dice.choice((bytes(PAGE_BYTES), dice.randbytes(PAGE_BYTES))))
+        if is_down:
+            node.start()
+        self._hold(step)
+        node.cli("--timeout=60s", "scrub", "--wait", check=False)  # or it may stay unnoticed for a day
+
+    def _restore(self, nodes: list[Node], step: Step) -> None:
+        """Data directories are copied back: from a moment ago, or from the last such fault at that node."""
+        copies = {node: self._world.folder / "copies" / node.name for node in nodes}
+        for node, copy in copies.items():
+            if step.dice < 0.5 or not copy.exists():
+                restores.snapshot(node, copy)
+        self._hold(step)
+        for node in nodes:
+            node.kill()
+        self.damaged += self._census(nodes[0]).blocks.values()
+        for node, copy in copies.items():
+            restores.restore(node, copy, but=() if node is nodes[0] else restores.CONTENT)
+        for node in nodes:
+            node.start()
+
+    def _rollback(self, nodes: list[Node], step: Step) -> None:
+        """A voter forgets what it acknowledged, and cannot tell. The others have a leader, so nothing may be lost."""
+        (node,), copy = nodes, self._world.folder / "copies" / "ledger"
+        restores.snapshot(node, copy, restores.LEDGER)
+        self._hold(step)
+        node.kill()
+        restores.roll_back_ledger(node, copy)
+        for other in self._world.cluster.running():
+            wait_until(partial(self._world.is_current, other), RECOVER_S, f"{other.name} goes on without {node.name}")
+        node.start()
+
+    def _fork(self, nodes: list[Node], step: Step) -> None:
+        with self._world.hurting(self._world.nodes):
+            self.forks.play(nodes[0], self._world.await_voters())
+
+
+def diskless(witness: Node) -> set[str]:
+    """Names of the members whose disk fails, as one of them says."""
+    try:
+        with Client(str(witness.control)) as client:
+            return {peer.name for peer in client.peers() if peer.state == "no-disk"}
+    except errors.P2pfsError:  # damage has it restarted
+        return set()
+
+
+def damage(path: Path, kind: str, dice: random.Random) -> None:
+    """Change a block's file behind its node's back. Raises FileNotFoundError."""
+    if kind == "vanish":
+        path.unlink()
+        return
+    size = path.stat().st_size
+    # Not by another file of that name: the node may have this one open.
+    path.chmod(0o600)
+    with path.open("r+b") as file:
+        if kind == "truncate":
+            file.truncate(dice.choice((0, size // 2)))
+        elif size:
+            at = dice.randrange(size)
+            file.seek(at)
+            byte = file.read(1)[0]
+            file.seek(at)
+            file.write(bytes([byte ^ 1 << dice.randrange(8)]))
+    path.chmod(0o400)
+
+
+def fill(ballast: Path) -> None:
+    """Leave no byte free on the disk of this file."""
+    with ballast.open("wb", buffering=0) as file, contextlib.suppress(OSError):
+        while True:
+            file.write(bytes(1 << 20))  # the last one takes what is left

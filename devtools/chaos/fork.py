@@ -1,0 +1,111 @@
+"""Forks the ledger's history on purpose, and checks what is promised then.
+
+A bare majority of the voters acknowledges some objects. One of them is rolled back unnoticed, and acknowledges other
+objects together with the voters that missed the first ones. Nothing is linearizable across that, so all other users of
+the ledger wait meanwhile; what they wrote before has to stay.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import itertools
+import time
+from functools import partial
+
+from devtools.chaos import restores
+from devtools.chaos.objects import EXPIRING, Kept, body_of
+from devtools.chaos.world import GC_GRACE_S, RECOVER_S, Broken, World
+from devtools.harness import raft
+from devtools.harness.cluster import Node, wait_until
+from p2pfs import Client, errors
+
+OBJECTS = 3
+"""Of each history."""
+
+
+class Forks:
+    """Needs all nodes running, and no other fault."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._numbers = itertools.count()
+        self.written: list[Kept] = []
+        """By both histories of all forks."""
+        self.conflicts = 0
+
+    def play(self, victim: Node, voters: list[Node]) -> None:
+        """Roll back `victim`, one of the `voters`. Raises Broken, TimeoutError."""
+        world, others = self._world, [node for node in voters if node is not victim]
+        first, second = others[: len(voters) // 2], others[len(voters) // 2 :]
+        copy = world.folder / "copies" / "ledger"
+        with world.without_ledger_users():
+            world.await_voters()
+            restores.snapshot(victim, copy, restores.LEDGER)
+            world.run_only([victim, *first])
+            written = self._write(victim)
+            world.run_only([])
+            restores.roll_back_ledger(victim, copy)
+            world.run_only([victim, *second])
+            written += self._write(victim)
+            collectable_at = time.monotonic() + GC_GRACE_S
+            world.run_only(world.nodes)
+            self._check_kept(written)
+            time.sleep(max(0.0, collectable_at - time.monotonic()))
+            self._resolve(written)
+            self.written += written
+
+    def _write(self, node: Node) -> list[Kept]:
+        written = [Kept(f"/{EXPIRING}/{name}", name, {})
+                   for name in (f"fork-{next(self._numbers)}" for _ in range(OBJECTS))]
+        for kept in written:
+            wait_until(partial(self._succeeds, node, "PUT", kept), RECOVER_S,
+                       f"a majority of the voters acknowledges {kept.path}")
+        return written
+
+    def _succeeds(self, node: Node, method: str, kept: Kept) -> bool:
+        body = body_of(kept.value)
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            answer = self._world.s3(node, method, kept.path, body if method == "PUT" else b"")
+            return answer.status == 200 and (method == "PUT" or answer.body == body)
+        return False
+
+    def _conflicts(self, node: Node) -> set[str]:
+        with Client(str(node.control), timeout_s=20) as client:
+            return {conflict.name.removeprefix("s3:/") for conflict in client.conflicts()}
+
+    def _check_kept(self, written: list[Kept]) -> None:
+        """All nodes converge on one history, and report what only the other one had."""
+        def missing(node: Node) -> list[str]:
+            with contextlib.suppress(errors.P2pfsError):
+                listed = self._conflicts(node)
+                return [it.path for it in written if it.path not in listed and not self._succeeds(node, "GET", it)]
+            return ["no answer"]
+
+        def has_all(node: Node) -> bool:
+            return not missing(node)
+
+        for node in self._world.nodes:
+            try:
+                wait_until(partial(has_all, node), RECOVER_S, "the histories meet")
+            except TimeoutError:
+                raise Broken("what a discarded history acknowledged is kept",
+                             f"{node.name} has neither object nor conflict for {missing(node)}") from None
+
+    def _resolve(self, written: list[Kept]) -> None:
+        """As an operator who looks only after garbage was collected."""
+        nodes = self._world.nodes
+        listed = self._conflicts(nodes[0])
+        self.conflicts += len(listed)
+        if strange := listed - {kept.path for kept in written}:
+            raise Broken("conflicts are only what one history lacks", f"both had {sorted(strange)}")
+        for node in nodes:
+            if listed and (raft.is_healthy(node) or "ledger conflicts" not in raft.reasons(node)):
+                raise Broken("status reports conflicts", f"{node.name} does not, of {sorted(listed)}")
+            node.cli("--timeout=60s", "gc", check=False)
+        nodes[0].cli("ledger", "restore")
+        for node, kept in itertools.product(nodes, written):
+            try:
+                wait_until(partial(self._succeeds, node, "GET", kept), RECOVER_S, "it is read")
+            except TimeoutError:
+                raise Broken("conflicts can be restored, with their blocks", f"{kept.path} at {node.name}") from None

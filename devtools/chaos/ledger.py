@@ -1,0 +1,89 @@
+"""Users of the ledger: they change and read a few rows at all nodes, and what they saw has to fit one order.
+
+`devtools/harness/linearizability.py` looks for it at the end. What failed may have happened, then or later.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import threading
+import time
+from collections import Counter
+from pathlib import Path
+
+from devtools.chaos.workload import Fail
+from devtools.chaos.world import World
+from devtools.harness.linearizability import Operation, is_linear
+from p2pfs import errors
+from p2pfs.core.meta.ledger import ABSENT, Change, RowKey
+from p2pfs.gateway.common.node_client import NodeClient as Door
+
+USERS = 3
+KEYS = 40
+"""Many, so that the search for an order stays short."""
+PAUSE_S = 0.3
+
+
+class Clerks:
+    """The users, and the history that they make."""
+
+    def __init__(self, world: World, seed: int, fail: Fail) -> None:
+        self._world = world
+        self._seed = seed
+        self._fail = fail
+        self.history: list[Operation] = []
+        self.outcomes: Counter[tuple[str, str]] = Counter()
+
+    def threads(self, leave: threading.Event) -> list[threading.Thread]:
+        """To be started; they end when `leave` is set."""
+        return [threading.Thread(target=self._run, args=(number, leave)) for number in range(USERS)]
+
+    def _run(self, number: int, leave: threading.Event) -> None:
+        dice = random.Random(f"{self._seed}/ledger/{number}")
+        made, busy = 0, self._world.new_ledger_user()
+        while not leave.wait(dice.uniform(0, PAUSE_S)):
+            made += 1
+            door = Door(str(dice.choice(self._world.nodes).control))
+            operation = Operation(dice.choice(("read", "put", "swap")), f"key{dice.randrange(KEYS)}", time.monotonic())
+            operation.value = f"{number}.{made}"
+            try:
+                with busy, door:
+                    self._do(door, operation)
+                operation.returned = time.monotonic()
+                self.outcomes[f"ledger {operation.kind}", "OK"] += 1
+            except errors.P2pfsError as error:
+                self.outcomes[f"ledger {operation.kind}", error.token] += 1
+            except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
+                self._fail("the kit works", f"{error!r} in a user of the ledger")
+                return
+            self.history.append(operation)
+
+    @staticmethod
+    def _do(door: Door, operation: Operation) -> None:
+        place = RowKey("chaos", "", operation.key)
+        change = Change(((place, json.dumps({"v": operation.value})),))
+        if operation.kind != "put":
+            row = door.rows(places=[place])["places"][0]
+            found = None if row is None else json.loads(row[5])["v"]
+            if operation.kind == "read":
+                operation.result = found
+                return
+            operation.expected = found
+            change = change._replace(seen=((place, ABSENT if row is None else row[4]),))
+        operation.result = isinstance(door.change(change), int)
+
+    def judge(self) -> None:
+        """Does what everybody saw fit one order?"""
+        check_linearizable(self.history, "the ledger has one order", self._world.folder / "history.json", self._fail)
+
+
+def check_linearizable(history: list[Operation], promise: str, evidence: Path, fail: Fail) -> None:
+    """The operations of keys that fit no order are written to `evidence`."""
+    keys: dict[str, list[Operation]] = {}
+    for operation in history:
+        keys.setdefault(operation.key, []).append(operation)
+    if wrong := [key for key, operations in keys.items() if not is_linear(operations)]:
+        rows = [{name: str(getattr(one, name)) for name in Operation.__slots__} for key in wrong for one in keys[key]]
+        evidence.write_text(json.dumps(rows, indent=1))
+        fail(promise, f"the operations on {', '.join(wrong[:10])} fit no order; see {evidence.name}")

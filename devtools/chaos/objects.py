@@ -1,0 +1,238 @@
+"""S3 clients at all nodes, and what they may expect.
+
+In PLAIN they overwrite, swap, read and delete a few keys, and what they saw has to be linearizable. In LOCKED and
+EXPIRING each version is written once, and has to stay: it is retained, or due, in 30 days only.
+"""
+
+from __future__ import annotations
+
+import http.client
+import itertools
+import random
+import threading
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import NamedTuple
+
+from devtools.chaos.ledger import check_linearizable
+from devtools.chaos.workload import PATIENCE_S, Fail, piece
+from devtools.chaos.world import World
+from devtools.harness.cluster import Node, wait_until
+from devtools.harness.linearizability import Operation
+from devtools.harness.s3 import Answer, make_key
+
+PLAIN, LOCKED, EXPIRING = BUCKETS = ("plain", "locked", "expiring")
+USERS = 3
+PAUSE_S = 0.4
+KEYS, NEW_KEY_S = 6, 5.0
+"""Keys of PLAIN in use at a time, and how often a new one replaces the oldest: the search for an order stays short."""
+LOCKED_KEYS = 10
+RETRY_CODES = {"ServiceUnavailable", "SlowDown", "RequestTimeTooSkewed", "InsufficientStorage"}
+"""What any request may be answered with. The clock may jump between signing and checking."""
+LIFECYCLE = (
+    b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>"
+    b"<Expiration><Days>30</Days></Expiration></Rule></LifecycleConfiguration>"
+)
+DEFAULT_LOCK = (
+    b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>"
+    b"<Mode>COMPLIANCE</Mode><Days>30</Days></DefaultRetention></Rule></ObjectLockConfiguration>"
+)
+
+
+def body_of(value: str) -> bytes:
+    """Begins with a line that has the value, so that any body can be verified. One in eight has several blocks."""
+    dice = random.Random(value)
+    pieces = [piece(dice.randrange(6)) for _ in range(dice.choice((1, 2)) if dice.random() < 1 / 8 else 0)]
+    return b"".join([f"{value}\n".encode(), *pieces, dice.randbytes(dice.randrange(dice.choice((100, 100_000))))])
+
+
+def value_of(body: bytes) -> str:
+    """The inverse of `body_of`."""
+    return body[:100].partition(b"\n")[0].decode(errors="replace")
+
+
+class Kept(NamedTuple):
+    """An acknowledged write that nothing may remove."""
+
+    path: str
+    value: str
+    query: dict[str, str]
+    """Names the version."""
+
+
+class Objects:
+    """The clients, and the history that they make."""
+
+    def __init__(self, world: World, seed: int, fail: Fail) -> None:
+        self._world = world
+        self._seed = seed
+        self._fail = fail
+        self._values = (f"{seed}.{number}" for number in itertools.count())
+        self._guard = threading.Lock()
+        self._begin = time.monotonic()
+        self.history: list[Operation] = []
+        self.kept: list[Kept] = []
+        self.outcomes: Counter[tuple[str, str]] = Counter()
+
+    def create_buckets(self) -> None:
+        """Before the first fault. Also starts the gateways, for which a node's first request waits."""
+        world, first = self._world, self._world.nodes[0]
+        make_key(first.control)
+        answers = [
+            world.s3(first, "PUT", f"/{PLAIN}"),
+            world.s3(first, "PUT", f"/{EXPIRING}"),
+            world.s3(first, "PUT", f"/{EXPIRING}", LIFECYCLE, {"lifecycle": ""}),
+            world.s3(first, "PUT", f"/{LOCKED}", headers={"x-amz-bucket-object-lock-enabled": "true"}),
+            world.s3(first, "PUT", f"/{LOCKED}", DEFAULT_LOCK, {"object-lock": ""}),
+        ]
+        if any(answer.status != 200 for answer in answers):
+            raise RuntimeError(f"cannot create the buckets: {[answer.outcome for answer in answers]}")
+        with ThreadPoolExecutor(len(world.nodes)) as threads:
+            list(threads.map(lambda node: world.s3(node, "GET", "/"), world.nodes))
+        for path in (f"/{LOCKED}/first", f"/{EXPIRING}/first"):  # for a clock that jumps at once
+            self._keep(first, path, self._new_value())
+
+    def threads(self, leave: threading.Event) -> list[threading.Thread]:
+        """To be started; they end when `leave` is set."""
+        return [threading.Thread(target=self._run, args=(number, leave)) for number in range(USERS)]
+
+    def _run(self, number: int, leave: threading.Event) -> None:
+        dice, busy = random.Random(f"{self._seed}/s3/{number}"), self._world.new_ledger_user()
+        weights = {
+            self._get: 25, self._put: 18, self._swap: 20, self._delete: 7, self._put_kept: 6, self._get_kept: 12,
+            self._delete_locked: 12,
+        }
+        try:
+            while not leave.wait(dice.uniform(0, PAUSE_S)):
+                with busy:
+                    dice.choices(list(weights), list(weights.values()))[0](self._node(dice), dice)
+        except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
+            self._fail("the kit works", f"{error!r} in an S3 client")
+
+    def _node(self, dice: random.Random) -> Node:
+        """Any, and often one that a fault touches: a wrong answer is most likely there."""
+        healthy = self._world.healthy()
+        hurt = [node for node in self._world.nodes if node not in healthy]
+        return dice.choice(hurt if hurt and dice.random() < 0.15 else self._world.nodes)
+
+    def _new_value(self) -> str:
+        with self._guard:
+            return next(self._values)
+
+    def _send(self, what: str, node: Node, method: str, path: str, expected: set[int], body: bytes = b"",
+              query: dict[str, str] | None = None, headers: dict[str, str] | None = None) -> Answer | None:
+        """None: it failed, and may have had its effect. A status that is not `expected` breaks a promise."""
+        try:
+            answer = self._world.s3(node, method, path, body, query or {}, headers or {})
+        except (OSError, http.client.HTTPException) as error:
+            self.outcomes[f"s3 {what}", type(error).__name__] += 1
+            part = error.partial if isinstance(error, http.client.IncompleteRead) and method == "GET" else b""
+            if b"\n" in part and not part.startswith(b"<?xml") and not body_of(value_of(part)).startswith(part):
+                self._fail("no wrong byte is ever returned", f"{len(part)} bytes of {path} at {node.name}")
+            return None
+        status, code = answer.outcome
+        self.outcomes[f"s3 {what}", code or str(status)] += 1
+        if code in RETRY_CODES:
+            return None
+        if status not in expected:
+            self._fail("every S3 answer is a possible one", f"{what} {path} at {node.name}: {status} {answer.body!r}")
+            return None
+        if method == "GET" and status == 200 and answer.body != body_of(value_of(answer.body)):
+            self._fail("no wrong byte is ever returned", f"{path} at {node.name}, {len(answer.body)} bytes")
+        return answer
+
+    # --- keys that change ------------------------------------------------------------------------------
+
+    def _path(self, dice: random.Random) -> str:
+        return f"/{PLAIN}/{int((time.monotonic() - self._begin) / NEW_KEY_S) + dice.randrange(KEYS)}"
+
+    def _get(self, node: Node, dice: random.Random) -> None:
+        self._read(node, self._path(dice))
+
+    def _read(self, node: Node, path: str) -> Answer | None:
+        called = time.monotonic()
+        answer = self._send("get", node, "GET", path, {200, 404})
+        if answer is not None:
+            found = value_of(answer.body) if answer.status == 200 else None
+            self.history.append(Operation("read", path, called, returned=time.monotonic(), result=found))
+        return answer
+
+    def _put(self, node: Node, dice: random.Random) -> None:
+        operation = Operation("put", self._path(dice), time.monotonic(), self._new_value())
+        self._record(operation, self._send("put", node, "PUT", operation.key, {200}, body_of(operation.value)))
+
+    def _delete(self, node: Node, dice: random.Random) -> None:
+        operation = Operation("put", self._path(dice), time.monotonic(), None)
+        self._record(operation, self._send("delete", node, "DELETE", operation.key, {204}))
+
+    def _swap(self, node: Node, dice: random.Random) -> None:
+        """Read at one node, and write at another one if the key is still so. Now and then: if it does not exist."""
+        path = self._path(dice)
+        if (seen := self._read(node, path)) is None:
+            return
+        operation = Operation("swap", path, time.monotonic(), self._new_value())
+        condition = {"if-none-match": "*"}
+        if seen.status == 200 and dice.random() < 0.8:
+            operation.expected, condition = value_of(seen.body), {"if-match": seen.headers["etag"]}
+        answer = self._send(
+            "put if", self._node(dice), "PUT", path, {200, 404, 409, 412}, body_of(operation.value), headers=condition)
+        if answer is None or answer.status != 409:  # which has no effect, and says nothing of the key
+            self._record(operation, answer)
+
+    def _record(self, operation: Operation, answer: Answer | None) -> None:
+        if answer is not None:
+            operation.returned, operation.result = time.monotonic(), answer.status < 300
+        self.history.append(operation)
+
+    # --- versions that stay ----------------------------------------------------------------------------
+
+    def _put_kept(self, node: Node, dice: random.Random) -> None:
+        value = self._new_value()
+        self._keep(node, dice.choice((f"/{LOCKED}/{dice.randrange(LOCKED_KEYS)}", f"/{EXPIRING}/{value}")), value)
+
+    def _keep(self, node: Node, path: str, value: str) -> None:
+        if answer := self._send("put kept", node, "PUT", path, {200}, body_of(value)):
+            is_locked = path.startswith(f"/{LOCKED}/")
+            self.kept.append(Kept(path, value, {"versionId": answer.headers["x-amz-version-id"]} if is_locked else {}))
+
+    def _get_kept(self, node: Node, dice: random.Random) -> None:
+        if self.kept:
+            self._read_kept(node, dice.choice(self.kept))
+
+    def _read_kept(self, node: Node, kept: Kept) -> Answer | None:
+        answer = self._send("get kept", node, "GET", kept.path, {200, 404}, query=kept.query)
+        if answer is not None and (answer.status != 200 or value_of(answer.body) != kept.value):
+            self._fail("no acknowledged object is lost, or expires early",
+                       f"{kept} at {node.name}: {answer.status} {answer.body[:300]!r}")
+        return answer
+
+    def _delete_locked(self, node: Node, dice: random.Random) -> None:
+        """At a node whose clock is wrong, if there is one."""
+        node = next((it for it in self._world.nodes if self._world.ahead_s(it)), node)
+        if locked := [kept for kept in self.kept if kept.query]:
+            kept = dice.choice(locked)
+            answer = self._send("delete locked", node, "DELETE", kept.path, {204, 403}, query=kept.query)
+            if answer is not None and answer.status != 403:
+                self._fail("a locked version cannot be deleted",
+                           f"{kept} at {node.name}, whose clock is {self._world.ahead_s(node)} s ahead")
+
+    # --- the end ---------------------------------------------------------------------------------------
+
+    def judge(self) -> None:
+        """Read everything at every node. These reads end the history, so a write that was lost fits no order."""
+        paths = sorted({operation.key for operation in self.history})
+
+        def read_all(node: Node) -> None:
+            for path in paths:
+                wait_until(partial(self._read, node, path), PATIENCE_S, f"{path} at {node.name}")
+            for kept in self.kept:
+                wait_until(partial(self._read_kept, node, kept), PATIENCE_S, f"{kept} at {node.name}")
+
+        try:
+            with ThreadPoolExecutor(USERS) as threads:
+                list(threads.map(read_all, self._world.nodes))
+        except TimeoutError as error:
+            self._fail("every object can be read at every node", str(error))
+        check_linearizable(self.history, "S3 is linearizable", self._world.folder / "s3-history.json", self._fail)

@@ -1,0 +1,62 @@
+"""Puts older copies of a node's files back, in a way that the node can notice and in one that it cannot."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+from devtools.harness.cluster import Node, wait_until
+
+LEDGER = ("ledger*",)
+CONTENT = ("blocks", "recent", "catalog*", "usage*")
+"""What only `write_quorum` nodes may have, so that no two may lose it at once."""
+
+
+@contextlib.contextmanager
+def _frozen(node: Node) -> Iterator[None]:
+    node.signal(signal.SIGSTOP)
+    try:
+        wait_until(node.is_still, 30, f"all threads of {node.name} stop")
+        yield
+    finally:
+        node.signal(signal.SIGCONT)
+
+
+def _matching(folder: Path, patterns: tuple[str, ...]) -> set[Path]:
+    return {path for pattern in patterns for path in folder.glob(pattern)}
+
+
+def _copy(path: Path, folder: Path) -> None:
+    if path.is_dir():
+        shutil.copytree(path, folder / path.name)
+    elif path.is_file():  # not the control socket
+        shutil.copy2(path, folder)
+
+
+def snapshot(node: Node, target: Path, patterns: tuple[str, ...] = ("*",)) -> None:
+    """Copy files of a running node as of one moment, as a snapshot of its disk does. Replaces `target`."""
+    shutil.rmtree(target, ignore_errors=True)
+    target.mkdir(parents=True)
+    with _frozen(node):
+        for path in _matching(node.data_dir, patterns):
+            _copy(path, target)
+
+
+def restore(node: Node, source: Path, but: tuple[str, ...] = ()) -> None:
+    """Empty the data directory of a stopped node, and copy a snapshot into it; what matches `but` stays as it is."""
+    for path in set(node.data_dir.iterdir()) - _matching(node.data_dir, but):
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    for path in set(source.iterdir()) - _matching(source, but):
+        _copy(path, node.data_dir)
+
+
+def roll_back_ledger(node: Node, source: Path) -> None:
+    """Overwrite the ledger of a stopped node in place. Inodes stay, as when a virtual machine is reverted."""
+    for path in _matching(node.data_dir, LEDGER):
+        if not (source / path.name).exists():
+            path.unlink()
+    for path in _matching(source, LEDGER):
+        shutil.copy(path, node.data_dir)

@@ -1,0 +1,169 @@
+"""Send a sequence to one server, and write its answers in a form that another server's can be compared with.
+
+An answer becomes fields: `status` with the code of an error, each header by its name, and each XML element by its
+path. Times, ids and the text of messages, in which any two servers differ, are replaced or left out.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import re
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from typing import NamedTuple
+from urllib.parse import unquote_plus
+from xml.etree import ElementTree
+
+from devtools.differential.sequences import BUCKET, DIGESTS, Request, content, encoded
+from devtools.harness.s3 import Answer, S3Client
+
+Fields = dict[str, str]
+MAX_PAGES = 60
+SERVER_HEADERS = re.compile(
+    "date|server|connection|vary|accept-ranges|transfer-encoding|location|x-amz-(request-id|id-2|bucket-region)"
+    "|strict-transport-security|content-security-policy|x-(xss|content-type|ratelimit|minio|accel|p2pfs|ipfs)-.*")
+SERVER_ELEMENTS = {"Owner", "Initiator", "Location", "Message"}
+ERROR_HEADERS = {"x-amz-delete-marker"}
+OPAQUE = {"last-modified", "LastModified", "Initiated", "NextContinuationToken", "ContinuationToken"}
+"""Only their presence is compared."""
+NEXT_PAGE = {
+    "NextContinuationToken": "continuation-token", "NextMarker": "marker", "NextKeyMarker": "key-marker",
+    "NextVersionIdMarker": "version-id-marker", "NextPartNumberMarker": "part-number-marker",
+}
+PAGING = re.compile(r"(Next)?(ContinuationToken|\w*Marker)")
+UNKNOWN = {"version": "null", "etag": f'"{"1" * 32}"', "upload": "none"}
+"""For references to a step that failed."""
+
+
+class Step(NamedTuple):
+    """A request, and the fields of its answer."""
+
+    request: Request
+    fields: Fields
+
+
+def transcript(port: int, bucket: str, requests: Iterable[Request], *, read_state: bool = False) -> Iterator[Step]:
+    """The answers to the requests; with `read_state`, then to those that read all that the bucket holds."""
+    session = _Session(port, bucket)
+    followed = itertools.chain(requests, session.state() if read_state else ())
+    return itertools.starmap(session.run, enumerate(followed))
+
+
+class _Session:
+    def __init__(self, port: int, bucket: str) -> None:
+        self._send = S3Client([port])
+        self._bucket = bucket
+        self._values = {BUCKET: bucket}
+        """What references stand for."""
+        self._references = {bucket: BUCKET}
+        """The other way, for ids."""
+
+    def run(self, number: int, request: Request) -> Step:
+        answer = self._ask(request)
+        self._learn(number, request, answer)
+        fields = self._fields(request, answer)
+        for _ in range(MAX_PAGES):
+            if not (request.operation.startswith("List") and (markers := _next_page(request, answer))):
+                break
+            answer = self._ask(request._replace(query=request.query | markers))
+            for name, value in self._fields(request, answer).items():
+                if "." in name or name in ("IsTruncated", "KeyCount") or answer.status != 200:
+                    fields[name] = f"{fields[name]} | {value}" if name in fields else value
+        return Step(request, fields)
+
+    def state(self) -> Iterator[Request]:
+        """Requests for the list of versions, and for the content, headers and tags of each."""
+        listing = Request("ListObjectVersions", "GET", "", {"versions": ""}, {}, "")
+        yield listing
+        for version in ElementTree.fromstring(self._ask(listing).body).iterfind("{*}Version"):
+            key, name = version.findtext("{*}Key", ""), version.findtext("{*}VersionId", "")
+            query = {"versionId": self._references.get(name, name)}
+            yield Request("GetObject", "GET", key, query, {"x-amz-checksum-mode": "ENABLED"}, "")
+            yield Request("GetObjectTagging", "GET", key, query | {"tagging": ""}, {}, "")
+
+    def _ask(self, request: Request) -> Answer:
+        query, headers = ({name: self._resolve(value) for name, value in it.items()}
+                          for it in (request.query, request.headers))
+        body = content(request.body) if isinstance(request.body, int) else self._resolve(request.body).encode()
+        if isinstance(request.body, str) and body:
+            headers["content-md5"] = encoded(DIGESTS["MD5"](body))
+        return self._send(request.method, f"/{self._bucket}/{request.key}", body, query, headers)
+
+    def _resolve(self, text: str) -> str:
+        return re.sub(rf"{BUCKET}|<(\w+) \d+>", lambda it: self._values.get(it[0]) or UNKNOWN[it[1]], text)
+
+    def _learn(self, number: int, request: Request, answer: Answer) -> None:
+        if request.method in ("GET", "HEAD") or answer.status >= 300:
+            return
+        found = dict(_leaves(answer.body))
+        self._values[f"<etag {number}>"] = answer.headers.get("etag") or found.get("ETag", "")
+        for kind, value in ("version", answer.headers.get("x-amz-version-id")), ("upload", found.get("UploadId")):
+            if value and value != "null":
+                self._values[f"<{kind} {number}>"] = value
+                self._references.setdefault(value, f"<{kind} {number}>")
+
+    def _fields(self, request: Request, answer: Answer) -> Fields:
+        headers = {name.lower(): value for name, value in answer.headers.items()}
+        pairs = [("status", _status(answer))]
+        if answer.status >= 400:
+            pairs += [(name, headers.get(name, "")) for name in ERROR_HEADERS]
+        else:
+            if request.operation in ("CopyObject", "UploadPartCopy", "CompleteMultipartUpload"):
+                # MinIO repeats in headers what the reference puts into the document.
+                headers = {name: value for name, value in headers.items() if not re.match("etag|x-amz-checksum", name)}
+            if request.operation in ("GetObject", "HeadObject"):
+                pairs.append(("body", hashlib.sha256(answer.body).hexdigest()[:16] if answer.body else ""))
+            else:
+                headers |= {"content-length": "", "content-type": ""}
+                pairs += [(path, text) for path, text in _leaves(answer.body) if not PAGING.fullmatch(path)]
+            pairs += [(name, value) for name, value in headers.items() if not SERVER_HEADERS.fullmatch(name)]
+        fields: Fields = {}
+        for name, value in pairs:
+            if value:
+                normal = self._normal(name.rpartition(".")[2], value)
+                fields[name] = f"{fields[name]}, {normal}" if name in fields else normal
+        return fields
+
+    def _normal(self, name: str, value: str) -> str:
+        if name in OPAQUE:
+            return "*"
+        if name in ("RetainUntilDate", "x-amz-object-lock-retain-until-date"):
+            return datetime.fromisoformat(value).isoformat()
+        if re.search("version-?id|uploadid", name, re.IGNORECASE) and value != "null":
+            return self._references.get(value, "<id>")
+        if name in ("Key", "Prefix"):
+            value = value.replace("%20", "+")  # two spellings of a space
+        return self._references.get(value, value)
+
+
+def _status(answer: Answer) -> str:
+    if answer.status == 206 and answer.headers["content-length"] == "0":
+        return "206 of nothing"
+    return "{} {}".format(*answer.outcome).strip() if answer.status >= 400 else str(answer.status)
+
+
+def _leaves(document: bytes) -> Iterator[tuple[str, str]]:
+    """Path below the root and text of each element without children. Tags, and keys of a batch, have no order."""
+    def walk(parent: ElementTree.Element, path: str) -> Iterator[tuple[str, str]]:
+        children = list(parent)
+        if parent.tag.endswith(("TagSet", "DeleteResult")):
+            children.sort(key=lambda child: child.findtext("{*}Key", ""))
+        for child in children:
+            name = child.tag.rpartition("}")[2]
+            if name not in SERVER_ELEMENTS:
+                yield from walk(child, f"{path}{name}.") if len(child) else [(path + name, child.text or "")]
+
+    return walk(ElementTree.fromstring(document.strip()), "") if document.strip() else iter(())
+
+
+def _next_page(request: Request, answer: Answer) -> dict[str, str]:
+    """The parameters that ask for it, as the SDKs' paginators find them; none after the last page."""
+    found = dict(_leaves(answer.body))
+    if found.get("IsTruncated") != "true":
+        return {}
+    if request.operation == "ListObjects" and not found.get("NextMarker"):
+        found["NextMarker"] = found.get("Contents.Key", "")
+    decode = unquote_plus if found.get("EncodingType") == "url" else str
+    return {parameter: found[name] if "Token" in name else decode(found[name])
+            for name, parameter in NEXT_PAGE.items() if found.get(name)}

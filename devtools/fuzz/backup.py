@@ -1,0 +1,83 @@
+"""Backups of buckets: the lines of a ledger dump, a whole dump, and the rows that a client loads."""
+
+from __future__ import annotations
+
+import io
+import json
+
+from p2pfs import errors
+from p2pfs.client.backup.dump_reader import Dump, temporary_database
+from p2pfs.core.meta import ledger_dump, restore
+from p2pfs.core.meta.ledger import Change, Row, RowKey
+from p2pfs.core.meta.ledger_dump import DumpCheckpoint
+from p2pfs.node.handlers import backup
+
+
+class MemoryTable:
+    """A ledger in a dict."""
+
+    def __init__(self) -> None:
+        self.rows: dict[RowKey, Row] = {}
+        self._seq = 0
+
+    def row(self, place: RowKey) -> Row | None:
+        """See `restore.Table`."""
+        return self.rows.get(place)
+
+    def after(self, place: RowKey, limit: int, until: str | None = None) -> list[Row]:
+        """See `restore.Table`."""
+        found = (it for it in self.rows if it[:2] == place[:2] and it > place and (until is None or it.key < until))
+        return [self.rows[it] for it in sorted(found)[:limit]]
+
+    def apply(self, change: Change) -> None:
+        """A change that was planned on these rows."""
+        assert all(seq == (self.rows[place].seq if place in self.rows else 0) for place, seq in change.seen)
+        self._seq += 1
+        for place, value in change.rows:
+            if value is None:
+                del self.rows[place]
+            else:
+                self.rows[place] = Row(place, self._seq, value)
+
+
+def parse_line(data: bytes) -> Row | DumpCheckpoint:
+    """Mutations rarely keep a checksum right, so a row also gets a try with the right one."""
+    try:
+        return ledger_dump.parse_line(data)
+    except errors.Corrupt:
+        try:
+            *fields, _ = json.loads(data)
+        except (ValueError, TypeError, RecursionError):
+            raise errors.Corrupt("not a row") from None
+        return ledger_dump.parse_line(json.dumps([*fields, ledger_dump.checksum(*fields)]).encode())
+
+
+def check_line(found: Row | DumpCheckpoint) -> None:
+    """It can be written and read again."""
+    write = ledger_dump.checkpoint_line if isinstance(found, DumpCheckpoint) else ledger_dump.row_line
+    line = write(found)  # type: ignore[arg-type]
+    assert write(ledger_dump.parse_line(line)) == line  # type: ignore[arg-type]
+
+
+def parse_dump(data: bytes) -> list[Row]:
+    """All rows that an import would take."""
+    with temporary_database() as db:
+        return list(Dump(db, io.BytesIO(data)).rows())
+
+
+def parse_load(data: bytes) -> list[Row]:
+    """The rows of a LOAD that are all valid."""
+    rows = backup.parse_load(data)[0]
+    for row in rows:
+        restore.describe(row)
+        restore.check(row)
+    return rows
+
+
+def check_load(rows: list[Row]) -> None:
+    """Valid rows can be merged in any order, and leave valid rows."""
+    table = MemoryTable()
+    for row in rows:
+        table.apply(Change.from_wire(restore.plan_write(table, row, restore.MergePolicy(True, True)).change.to_wire()))
+    for row in table.rows.values():
+        restore.check(row)

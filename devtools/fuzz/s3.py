@@ -1,0 +1,96 @@
+"""Targets: what S3 clients send. A request's head is written as `METHOD TARGET`, then `name: value` lines."""
+
+from __future__ import annotations
+
+import base64
+import io
+from collections.abc import Callable
+from datetime import UTC, datetime
+
+from p2pfs.gateway.s3 import addressing, form_parser, inputs, lock_documents, policies, signing, xml_documents
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers import copy_object, cors, lifecycle, post_object
+from p2pfs.gateway.s3.payload import Payload
+
+NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
+KEY = signing.SigningKey(b"key", "20260102T030405Z", "20260102/p2pfs/s3/aws4_request", "0" * 64)
+"""Of the signed bodies in the corpus."""
+READERS: dict[bytes, Callable[[bytes], object]] = {
+    b"<Delete": xml_documents.read_delete,
+    b"<Complete": xml_documents.read_complete,
+    b"<Create": xml_documents.read_bucket_configuration,
+    b"<Versioning": xml_documents.read_versioning,
+    b"<Tagging": xml_documents.read_tagging,
+    b"<Lifecycle": lifecycle.read_rules,
+    b"<CORS": cors.read_rules,
+    b"<ObjectLock": lock_documents.read_configuration,
+    b"<Retention": lambda body: lock_documents.read_retention(body, 0),
+    b"<LegalHold": lock_documents.read_hold,
+}
+
+
+def parse_request(data: bytes) -> signing.Claim | None:
+    """What a request names, and who says to have signed it."""
+    first, *rest = data.decode("latin-1").split("\n")
+    method, _, target = first.partition(" ")
+    path, _, query = target.partition("?")
+    headers = _headers(rest)
+    addressing.locate(path, headers.get("host", ""), ["s3.example"])
+    if copy_object.SOURCE in headers:
+        copy_object.parse_source(headers[copy_object.SOURCE])
+    inputs.from_query(method, query, headers)
+    return signing.read_claim(method, path, query, headers, NOW)
+
+
+def check_claim(claim: signing.Claim | None) -> None:
+    """It is right or wrong, and an answer can say so."""
+    try:
+        if claim is not None:
+            claim.check("secret")
+    except S3Error as error:
+        xml_documents.refusal(error, "/", "1")
+
+
+def parse_body(data: bytes) -> tuple[Payload, int]:
+    """The content of a body that stands behind its headers and an empty line, and how long it is."""
+    head, _, body = data.partition(b"\n\n")
+    payload = Payload(io.BytesIO(body), _headers(head.decode("latin-1").split("\n")), KEY, ["MD5"])
+    return payload, sum(len(piece) for piece in iter(lambda: payload.read(1000), b""))
+
+
+def check_body(found: tuple[Payload, int]) -> None:
+    """It has the length that was announced."""
+    payload, size = found
+    assert payload.size in (None, size)
+
+
+def parse_document(data: bytes) -> object:
+    """A document, by the first name in it that is known."""
+    first = min(READERS, key=lambda name: data.find(name) % (len(data) + 1))
+    return READERS[first](data)
+
+
+def parse_form(data: bytes) -> int:
+    """The fields of a form with the boundary `x`, its policy, and the length of its file."""
+    form = form_parser.Form(io.BytesIO(data), "multipart/form-data; boundary=x")
+    if "policy" in form.fields:
+        post_object.check_policy(form.fields["policy"], form.fields, NOW)
+    return sum(len(piece) for piece in iter(lambda: form.read(1000), b""))
+
+
+def parse_policy(data: bytes) -> object:
+    """What a form's policy allows."""
+    return post_object.check_policy(base64.b64encode(data).decode(), {"key": "a", "bucket": "b"}, NOW)
+
+
+def parse_bucket_policy(data: bytes) -> object:
+    """What a bucket's policy says of a request."""
+    text = data.decode(errors="replace")
+    decision = policies.decide(text, "key", "GetObject", "b/a", {"s3:prefix": "a"}.get)
+    policies.validate(text, "b", {"key": "store"}.get)
+    return decision
+
+
+def _headers(lines: list[str]) -> dict[str, str]:
+    fields = (line.partition(":") for line in lines)
+    return {name.strip().lower(): value.strip() for name, _, value in fields}

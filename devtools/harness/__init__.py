@@ -1,0 +1,1 @@
+"""Starts and inspects real nodes, networks and disks, for tests and benchmarks."""

@@ -1,0 +1,202 @@
+"""Processes that start warm: forked from one that has imported what `bin/p2pfs-node` or `bin/p2pfs-cli` imports.
+
+A short command and a node's start spend most of their time on imports. What runs here is the same `main`, in a process
+of its own that is a child of the caller. For tests only: what is measured or shown starts as people start it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import functools
+import gc
+import importlib
+import json
+import os
+import pkgutil
+import select
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator, Mapping
+from os import fork, waitpid  # those of the system: gevent replaces them in `os`
+from pathlib import Path
+from typing import IO, Any, NoReturn
+
+ROOT = Path(__file__).resolve().parents[2]
+PACKAGES = {
+    "p2pfs-node": ("p2pfs.daemon", "p2pfs.core", "p2pfs.store", "p2pfs.net", "p2pfs.node", "p2pfs.setup"),
+    "p2pfs-cli": ("p2pfs.cli", "p2pfs.core", "p2pfs.crypt", "p2pfs.net", "p2pfs.client"),
+}
+"""By command: first what has its `main`, then what that imports sooner or later."""
+MAX_BYTES = 128 * 1024
+PR_SET_CHILD_SUBREAPER = 36
+EARLY = ("PYTHON", "GEVENT", "LC_", "LANG", "LD_")
+"""How variables begin that an interpreter or a library reads when it is loaded."""
+
+
+def is_enough(environment: Mapping[str, str]) -> bool:
+    """Nothing in this environment would have changed what is loaded already."""
+    return _early(environment) == _AT_START
+
+
+def _early(environment: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in environment.items() if name.startswith(EARLY)}
+
+
+_AT_START = _early(os.environ)
+
+
+class Process:
+    """A child of this process, with as much of `subprocess.Popen` as nodes and commands need."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.returncode: int | None = None
+        self._guard = threading.Lock()
+
+    def poll(self) -> int | None:
+        """The exit code, or None while it runs."""
+        with self._guard:
+            if self.returncode is None:
+                pid, status = waitpid(self.pid, os.WNOHANG)
+                self.returncode = os.waitstatus_to_exitcode(status) if pid else None
+            return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        """The exit code, once it has ended. Raises subprocess.TimeoutExpired."""
+        if (code := self.poll()) is not None:
+            return code
+        over = os.pidfd_open(self.pid)
+        try:
+            select.select([over], [], [], timeout)
+        finally:
+            os.close(over)
+        if (code := self.poll()) is None:
+            raise subprocess.TimeoutExpired(str(self.pid), timeout or 0)
+        return code
+
+    def send_signal(self, number: int) -> None:
+        """Nothing happens once it has ended."""
+        if self.poll() is None:
+            os.kill(self.pid, number)
+
+
+def popen(
+    command: str, *words: str, env: Mapping[str, str], cwd: str | Path = ".",
+    stdin: IO[Any], stdout: IO[Any], stderr: IO[Any],
+) -> Process:
+    """Start a command."""
+    server, guard = _server(command)
+    request = {"words": words, "env": dict(env), "cwd": os.path.abspath(cwd)}
+    with guard:
+        files = [stdin.fileno(), stdout.fileno(), stderr.fileno()]
+        socket.send_fds(server, [json.dumps(request).encode("ascii")], files)
+        return Process(int(server.recv(MAX_BYTES)))
+
+
+def run(
+    command: str, *words: str, env: Mapping[str, str], cwd: str | Path = ".",
+    input: bytes = b"", stdin: IO[Any] | None = None, timeout: float | None = None,
+) -> subprocess.CompletedProcess[bytes]:
+    """Run a command to its end. Raises subprocess.TimeoutExpired, and has killed it then."""
+    with _nameless(input) as given, _nameless() as out, _nameless() as err:
+        process = popen(command, *words, env=env, cwd=cwd, stdin=stdin or given, stdout=out, stderr=err)
+        try:
+            process.wait(timeout)
+        except BaseException:
+            process.send_signal(9)
+            process.wait()
+            raise
+        return subprocess.CompletedProcess([command, *words], process.wait(), _content(out), _content(err))
+
+
+@contextlib.contextmanager
+def _nameless(content: bytes = b"") -> Iterator[IO[bytes]]:
+    with open(os.memfd_create("standard"), "w+b", buffering=0) as file:
+        file.write(content)
+        file.seek(0)
+        yield file
+
+
+def _content(file: IO[bytes]) -> bytes:
+    file.seek(0)
+    return file.read()
+
+
+@functools.cache
+def _server(command: str) -> tuple[socket.socket, threading.Lock]:
+    # What the server starts is left an orphan at once: then it is ours.
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with theirs:
+        subprocess.Popen(
+            [sys.executable, "-m", "devtools.harness.forkserver", command, str(theirs.fileno())], cwd=ROOT, pass_fds=[theirs.fileno()],
+            stdin=subprocess.DEVNULL,
+        )
+    return ours, threading.Lock()
+
+
+# --- the process that is warm ------------------------------------------------------------------------
+
+def serve(command: str, control: socket.socket) -> NoReturn:
+    """Start a process for each request, until nobody can ask any more. The new ones leave by `SystemExit`, too."""
+    if command == "p2pfs-node":
+        importlib.import_module("p2pfs.patched")
+    for name in _modules(PACKAGES[command]):
+        importlib.import_module(name)
+    main = sys.modules[PACKAGES[command][0]].main
+    gc.freeze()
+    while True:
+        message, files, _, _ = socket.recv_fds(control, MAX_BYTES, 3)
+        if not message:
+            sys.exit()
+        pid = _fork_orphan()
+        if not pid:
+            control.close()
+            _become(command, json.loads(message), files)
+            sys.exit(main())
+        for file in files:
+            os.close(file)
+        control.send(b"%d" % pid)
+
+
+def _modules(packages: tuple[str, ...]) -> Iterator[str]:
+    for package in packages:
+        yield package
+        path = getattr(importlib.import_module(package), "__path__", [])
+        names = (found.name for found in pkgutil.walk_packages(path, f"{package}."))
+        # A private module is imported by its public one, if at all: `_sha256` needs a processor with SHA instructions.
+        yield from (name for name in names if "._" not in name)
+
+
+def _fork_orphan() -> int:
+    """As os.fork, but the child's parent has ended by the time that its pid is known."""
+    reader, writer = os.pipe()
+    parent = fork()
+    if not parent:
+        child = fork()
+        if child:
+            os.write(writer, b"%d" % child)
+            os._exit(0)
+    os.close(writer)
+    if parent:
+        waitpid(parent, 0)
+    pid = int(os.read(reader, 20)) if parent else 0
+    os.close(reader)
+    return pid
+
+
+def _become(command: str, request: dict[str, Any], files: list[int]) -> None:
+    for number, file in enumerate(files):
+        os.dup2(file, number)
+        os.close(file)
+    os.chdir(request["cwd"])
+    os.environ.clear()
+    os.environ.update(request["env"])
+    sys.argv = [str(ROOT / "bin" / command), *request["words"]]
+
+
+if __name__ == "__main__":
+    serve(sys.argv[1], socket.socket(fileno=int(sys.argv[2])))

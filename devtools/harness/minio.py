@@ -1,0 +1,40 @@
+"""A real MinIO on loopback, to compare with and to migrate from. It takes the access key of `devtools.harness.s3`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+from devtools.harness.cluster import READY_S, free_port, wait_until
+from devtools.harness.s3 import ACCESS, SECRET, S3Client
+
+MISSING = "minio is not on PATH: install MinIO's server, for example the package minio-server of conda-forge"
+
+
+@contextlib.contextmanager
+def running(folder: Path) -> Iterator[int]:
+    """One server with its data in `folder`, without console and update check; its port."""
+    port = free_port()
+    folder.mkdir(parents=True, exist_ok=True)
+    environment = {
+        "PATH": os.environ["PATH"], "HOME": str(folder), "MINIO_ROOT_USER": ACCESS, "MINIO_ROOT_PASSWORD": SECRET,
+        "MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off",
+    }
+    command = ["minio", "server", f"--address=127.0.0.1:{port}", f"--certs-dir={folder}/certs", f"{folder}/data"]
+    log = folder / "minio.log"
+    with log.open("ab") as output, subprocess.Popen(command, env=environment, stdout=output, stderr=output) as process:
+        def is_ready() -> bool:
+            if process.poll() is not None:
+                raise RuntimeError(f"minio exited:\n{log.read_text()[-3000:]}")
+            with contextlib.suppress(OSError):
+                return S3Client([port])("GET", "/").status == 200
+            return False
+
+        try:
+            wait_until(is_ready, READY_S, "MinIO answers")
+            yield port
+        finally:
+            process.kill()

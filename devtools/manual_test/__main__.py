@@ -1,0 +1,44 @@
+"""Type every command of the pages for users, as it stands there, on four machines. As root.
+
+Usage: walk PACKAGE
+
+Exit code 1: a command failed, or a page has one that no step types.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from docopt import docopt
+
+from devtools.manual_test import operating, using
+from devtools.manual_test.machines import Machine, Street, make_image
+from devtools.manual_test.pages import Pages
+
+MACHINES = 4
+STEPS: tuple[Callable[..., None], ...] = (
+    operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, operating.look,
+    operating.read_a_disk, operating.change, operating.alert, operating.replace, operating.restore,
+)
+
+
+def main() -> None:
+    """All steps, in their order."""
+    package, pages = Path(docopt(__doc__)["PACKAGE"]).resolve(), Pages()
+    make_image()
+    with tempfile.TemporaryDirectory() as folder, Street(MACHINES) as street, contextlib.ExitStack() as stack:
+        machines = [stack.enter_context(Machine(Path(folder), street, number, package)) for number in range(MACHINES)]
+        for step in STEPS:
+            print(f"\n# {step.__doc__}")
+            step(pages, *machines)
+    if pages.left():
+        sys.exit("\n".join(["no step types these:", *pages.left()]))
+    print("\nEvery command worked.")
+
+
+if __name__ == "__main__":
+    main()

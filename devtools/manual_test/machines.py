@@ -1,0 +1,145 @@
+"""Machines as users have them: each a Debian that systemd boots, on a network that leads nowhere else. Needs root."""
+
+from __future__ import annotations
+
+import os
+import platform
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+from devtools.harness.cluster import ROOT, wait_until
+from devtools.harness.lifecycle import Started
+from devtools.harness.network import Network
+from devtools.harness.processes import family
+
+IMAGE = ROOT / ".debian-manual"
+DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
+          "b3sum,openssl,openssh-server,rclone,fuse3,prometheus")
+TOOLS = ("awscli", "botocore", "ipfsspec")
+"""From pip, in an environment of their own: Debian's aws is too old to read its endpoint from the environment."""
+PROFILE = """
+export PATH=/usr/local/bin:/opt/tools/bin:/usr/bin:/usr/sbin LANG=C.UTF-8 XDG_RUNTIME_DIR=/run/user/$UID
+export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels AWS_EC2_METADATA_DISABLED=true
+export AWS_ENDPOINT_URL=http://127.0.0.1:1  # where a page forgets it, aws fails and does not look for Amazon
+curl() { command curl --fail --silent --show-error "$@"; }
+cd; touch .variables; . ./.variables
+set -e -o pipefail
+"""
+COMMAND_S = 300
+
+
+class Street(Network):
+    """With the addresses of the manual."""
+
+    @staticmethod
+    def ip(number: int) -> str:
+        """The address of a machine."""
+        return f"10.0.0.{number + 1}"
+
+
+def make_image() -> None:
+    """What each machine begins with, once; in it lies what they would download."""
+    if (IMAGE / "made").exists():
+        return
+    for command in (
+        ["rm", "-rf", IMAGE],
+        ["debootstrap", "--variant=minbase", f"--include={DEBIAN}",
+         platform.freedesktop_os_release()["VERSION_CODENAME"], IMAGE],
+        [sys.executable, "-m", "pip", "--python=/usr/bin/python3", "download", f"--dest={IMAGE}/wheels", ROOT,
+         "setuptools", "wheel", "tink", *TOOLS],
+        ["chroot", IMAGE, "/usr/bin/python3", "-m", "venv", "/opt/tools"],
+        ["chroot", IMAGE, "/opt/tools/bin/pip", "install", "--no-index", "--find-links=/wheels", *TOOLS],
+        ["chroot", IMAGE, "systemctl", "disable", "prometheus"],
+        ["npm", "install", f"--prefix={IMAGE}/opt/tools", "node@22", "npm@10", "ipfs-car"],
+    ):
+        subprocess.run(list(map(str, command)), check=True, stdout=subprocess.DEVNULL)
+    (IMAGE / "made").touch()
+
+
+class Machine(Started):
+    """One of them. Root's home there is a checkout, with the Debian package in it."""
+
+    def __init__(self, folder: Path, street: Street, number: int, package: Path) -> None:
+        self.name, self.ip = f"node-{chr(ord('a') + number)}", street.ip(number)
+        self.disk = folder / self.name
+        self._network, self._package = street.names[number], package
+        self._booted: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Make its disk, and boot it."""
+        subprocess.run(["cp", "-a", IMAGE, self.disk], check=True)
+        copy = 'git ls-files -coz --exclude-standard | xargs -0 cp --parents -t "$0"; cp "$1" "$0"'
+        subprocess.run(["sh", "-ec", copy, self.disk / "root", self._package], cwd=ROOT, check=True)
+        (self.disk / "etc/hostname").write_text(self.name)
+        (self.disk / "etc/machine-id").write_text(os.urandom(16).hex())
+        (self.disk / "etc/resolv.conf").write_text("")
+        self.boot()
+
+    def boot(self) -> None:
+        """Switch it on, and wait until its services have started."""
+        command = ["systemd-nspawn", "--quiet", "--register=no", "--console=pipe", "--boot",
+                   f"--network-namespace-path=/run/netns/{self._network}", f"--directory={self.disk}"]
+        if Path("/run/systemd/system").is_dir():
+            command.append("--property=DeviceAllow=/dev/fuse rwm")
+        else:  # nobody here makes a cgroup for it
+            mounts = map(str.split, Path("/proc/mounts").read_text().splitlines())
+            cgroup = Path(next(mount[1] for mount in mounts if mount[2] == "cgroup2"), self._network)
+            cgroup.mkdir()
+            command = ["sh", "-c", 'echo $$ > "$0/cgroup.procs"; exec "$@"', str(cgroup),
+                       "env", "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", *command, "--keep-unit"]
+        with self.disk.with_suffix(".log").open("ab") as log:
+            self._booted = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        wait_until(self._init, 60, f"{self.name} boots")
+        self.until("systemctl is-active multi-user.target")
+        self.root("test -e /dev/fuse || mknod -m 666 /dev/fuse c 10 229")  # as udev does on a real machine
+
+    def close(self) -> None:
+        """Switch it off."""
+        if self._booted:
+            self._booted.terminate()
+            self._booted.wait(COMMAND_S)
+            self._booted = None
+        subprocess.run(["find", "/sys/fs/cgroup", "-depth", "-type", "d", "-regex", rf".*/{self._network}\(/.*\)?",
+                        "-delete"], check=False)
+
+    def root(self, script: str) -> str:
+        """What root sees who types this. Raises RuntimeError when any of it fails."""
+        return self._must("root", script)
+
+    def alice(self, script: str) -> str:
+        """The same for a user."""
+        return self._must("alice", script)
+
+    def until(self, script: str, seconds: float = 90) -> None:
+        """Root types this until it succeeds."""
+        wait_until(lambda: self._type("root", f"({script}) || {{ sleep 1; false; }}").returncode == 0, seconds, script)
+
+    def export(self, **variables: str) -> None:
+        """For all that alice types from now on."""
+        with (self.disk / "home/alice/.variables").open("a") as file:
+            file.writelines(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
+
+    def configure(self, section: str, key: str, value: str) -> None:
+        """Edit a line of the node's configuration."""
+        self.root(rf"sed -i -E '/^\[{section}\]/,/^\[/ s|^(# ?)?{key} =.*|{key} = {value}|' /etc/p2pfs/node.ini")
+
+    def _must(self, user: str, script: str) -> str:
+        print(f"{user}@{self.name}$ {script.splitlines()[0][:100]}", flush=True)
+        done = self._type(user, script)
+        if done.returncode:
+            raise RuntimeError(f"{script}\n{done.stdout[-2000:]}{done.stderr[-2000:]}exit code {done.returncode}")
+        return done.stdout.strip()
+
+    def _type(self, user: str, script: str) -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            ["nsenter", "--all", f"--target={self._init()}", "setpriv", f"--reuid={user}", f"--regid={user}",
+             "--init-groups", "--reset-env", "bash", "-c", PROFILE + script],
+            stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False, timeout=COMMAND_S)
+
+    def _init(self) -> int | None:
+        """Its first process, once that has started others. Commands must never enter a process of the host."""
+        children = family(self._booted.pid)[1:] if self._booted else []
+        is_there = len(children) > 2 and Path(f"/proc/{children[0]}/root").samefile(self.disk)
+        return children[0] if is_there else None

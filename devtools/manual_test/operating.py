@@ -1,0 +1,131 @@
+"""What an operator does, from the first node to the last. Each step goes on where the one before has ended."""
+
+from __future__ import annotations
+
+import re
+
+from devtools.manual_test.machines import Machine
+from devtools.manual_test.pages import Pages
+from devtools.manual_test.using import written
+
+DATA_DIR = "/var/lib/p2pfs"
+IS_THERE = "p2pfs-cli cat movie.mkv | cmp - ~alice/movie.mkv"
+
+
+def settle(*machines: Machine) -> None:
+    """Wait until these are the cluster, and each says that it is healthy."""
+    for machine in machines:
+        machine.until(f"test $(p2pfs-cli peers | grep -c ' alive ') = {len(machines)} && p2pfs-cli status")
+
+
+def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
+    """A cluster of three, by pip and by the package; a fourth machine stands by."""
+    for machine in (a, b):
+        machine.root(page("apt install gcc"))
+        machine.root(page("python3 -m venv /opt"))
+    for machine in (c, d):
+        machine.root(page("apt install ./"))
+    (token,) = re.findall(r"p2pfs-join-\w+", a.root(page("p2pfs-node init -c")))
+    for machine in (b, c):
+        machine.root(page("p2pfs-node join -c", TOKEN=token))
+    for machine in (a, b, c, d):
+        machine.root("useradd --create-home --shell=/bin/bash alice; " + page("usermod", ALICE="alice"))
+    settle(a, b, c)
+
+
+def look(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
+    """What shows and checks a cluster, and more copies."""
+    for machine in (a, b, c):
+        machine.configure("cluster", "replicas", "3")
+        machine.root(page("systemctl reload p2pfs-node"))
+    for begin in ("raise NAME", "raise", "audit --wait", "scrub --wait", "gc --dry-run", "gc", "rm NAME",
+                  "restore NAME"):
+        a.root(page(f"p2pfs-cli {begin}", NAME="movie.mkv"))
+    settle(a, b, c)
+    for begin in ("p2pfs-cli status", "p2pfs-cli peers", "p2pfs-cli doctor", "p2pfs-node --help", "df -i",
+                  "journalctl -u", "p2pfs-node -c FILE --print"):
+        a.root(page(begin, FILE="/etc/p2pfs/node.ini"))
+    a.root(f"(sleep 3; echo q) | TERM=xterm script -qec '{page('p2pfs-cli top')}' /dev/null | grep node-b")
+    a.root("PATH=/opt/p2pfs/bin:$PATH; cd /tmp\n" + page("python3 -c 'from p2pfs"))
+
+
+def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
+    """STORE: what other programs make of a data directory."""
+    cid = a.root("p2pfs-cli store --name=backup.tar ~alice/movie.mkv").split()[0]
+    folder = a.root("p2pfs-cli store ~alice/src").split()[0]
+    a.root("p2pfs-cli store --hash=blake3 README.md")
+    a.root("p2pfs-cli audit --wait; systemctl stop p2pfs-node")
+    known = f"DATA_DIR={DATA_DIR} CID={cid} DIRECTORY_CID={folder}; "
+    digest = a.root(known + page("python3 -c 'import base64, sys\ntext"))
+    a.root(f"DIGEST={digest}; " + page("python3 -c 'import base64, sys\nprint").strip() + f" | grep {cid}")
+    a.root(known + "set +e; said=$({ " + page('cd "$DATA_DIR') + "} 2>&1 | grep -v ': OK$'); echo $said; "
+           "[[ $said = 'sha512sum: '*'lines found' ]]")  # the complaint that the page foretells, and no other
+    for begin in ('python3 - "$DATA', "sqlite3 ", "grep '\"name", "grep -rl"):
+        a.root(known + page(begin, NAME="main.c"))
+    a.root("cmp file ~alice/movie.mkv; systemctl start p2pfs-node")
+
+
+def change(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
+    """Another secret, another disk, a restart; then all machines go off and on."""
+    old, new = a.root("cat /etc/p2pfs/secret"), a.root(page("p2pfs-node --new-secret"))
+    for lines in ([old, new], [new, old], [new]):
+        for machine in (a, b, c):
+            machine.root(written("/etc/p2pfs/secret", "\n".join(lines)) + "; " + page("systemctl reload p2pfs-node"))
+            machine.until(f"test $({page('grep -c BEGIN', DATA_DIR=DATA_DIR)}) = {len(lines)}")
+    settle(a, b, c)
+    c.root(page("install -d") + "! systemctl is-active p2pfs-node")
+    c.configure("node", "data_dir", "/srv/disk/p2pfs")
+    c.root(f"systemctl start p2pfs-node; find {DATA_DIR} -mindepth 1 -delete")
+    settle(a, b, c)
+    b.root(page("p2pfs-cli can-stop &&"))
+    for machine in (a, b, c):
+        machine.close()
+    for machine in (c, b, a):
+        machine.boot()
+    settle(a, b, c)
+    a.root(IS_THERE)
+
+
+def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
+    """Prometheus on the fourth machine tells of a node that is down. That takes its five minutes."""
+    for machine in (a, b, c):
+        machine.configure("gateway", "listen", f"{machine.ip}:4880")
+        machine.root(page("systemctl reload p2pfs-node"))
+    d.root(page("cp conf/prom"))
+    d.root(written("/etc/prometheus/prometheus.yml", page("rule_files")))
+    d.root(page("promtool check config") + "; systemctl start prometheus")
+    ask = "curl 127.0.0.1:9090/api/v1/query --data-urlencode 'query={}' | jq -e '.data.result | length == {}'"
+    d.until(ask.format("up == 1", 3))
+    c.root("systemctl stop p2pfs-node")
+    d.until(ask.format('ALERTS{alertname="P2pfsNodeDown", alertstate="firing"}', 1), 600)
+    c.root("systemctl start p2pfs-node")
+    settle(a, b, c)
+
+
+def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
+    """The fourth machine joins by ssh. One node is drained, one dies, and one is stolen."""
+    d.root(written(".ssh/authorized_keys", a.root("ssh-keygen -q -N '' -f ~/.ssh/id_rsa; cat .ssh/id_rsa.pub")))
+    a.root(f"ssh-keyscan {d.ip} > .ssh/known_hosts; " + page("p2pfs-cli invite --once |", HOST=d.ip))
+    d.root("systemctl enable --now p2pfs-node")
+    settle(a, b, c, d)
+    b.root("p2pfs-cli drain; " + page("p2pfs-cli drain --cancel"))
+    b.root(page("p2pfs-cli drain --wait"))
+    b.root(page("p2pfs-node install --remove"))
+    settle(a, c, d)
+    a.root(page("p2pfs-cli snapshot BUCKET", BUCKET="photos"))
+    c.close()
+    a.until("p2pfs-cli peers | grep dead")
+    a.root(page("p2pfs-cli forget NAME", NAME=c.name))
+    a.root(page("p2pfs-cli forget --revoke NAME", NAME=d.name))
+    a.root(IS_THERE)
+
+
+def restore(page: Pages, a: Machine, *_: Machine) -> None:
+    """All is lost but a backup; one file comes back, then all of them."""
+    names = "p2pfs-cli --json ls | jq -c '[.name, .cid]' | sort"
+    a.root(f"mkdir backup; cd backup; {names} > names\n" + page("set -e\np2pfs-cli"))
+    a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")
+    a.root(page("p2pfs-node init -c"))
+    cid = a.root("p2pfs-cli id ~alice/movie.mkv").split()[0]
+    a.root(f"cd backup; {page('p2pfs-cli import --name', NAME='movie.mkv', CID=cid)}; {IS_THERE}")
+    a.root("cd backup\n" + page("set -e\ntac") + f"{names} | diff - names")

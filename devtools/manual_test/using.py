@@ -1,0 +1,113 @@
+"""What a user does with a cluster that runs. Each step goes on where the one before has ended."""
+
+from __future__ import annotations
+
+import shlex
+
+from devtools.harness.cluster import ROOT
+from devtools.manual_test.machines import Machine
+from devtools.manual_test.pages import Pages
+
+FILES = """mkdir -p photos/2024 src diary
+for file in movie.mkv a.jpg photos/2024/a.jpg db.dump build.log diary.txt diary/day src/main.c; do
+    head -c 2500000 /dev/urandom > $file
+done
+echo hello > photos/a.txt"""
+
+
+def written(path: str, text: str) -> str:
+    """The command that makes such a file."""
+    return f"mkdir -p $(dirname {path}); printf %s {shlex.quote(text)} > {path}"
+
+
+def content(page: Pages, a: Machine, *_: Machine) -> None:
+    """USING: store, get, list and remove."""
+    a.alice(FILES)
+    a.alice(f"truncate -s 64G backup.img; {page('p2pfs-cli store --no-sha256')}; rm backup.img")
+    a.alice("p2pfs-cli store --name=logs/a build.log")
+    for begin in ("store --name=photos", "store --keep", "store --expires", "store --encrypt ~", "get photos /tmp/",
+                  "get --update", "get photos ~", "cat backup", "ls", "ls --versions", "stat photos", "explain photos",
+                  "rm photos", "ls --removed", "restore photos", "rm 'logs", "ls --removed '", "restore 'logs",
+                  "rm --keep-last", "rm --older-than", "df", "id movie", "export photos", "import photos", "help VERB"):
+        a.alice(page(f"p2pfs-cli {begin}", VERB="store"))
+    for begin in ("ls 'photo", "ls photos/"):
+        a.alice(f"p2pfs-cli {page(begin)} | grep .")
+    a.alice("diff -r photos /tmp/photos")
+    a.alice(page("tar c src"))
+    a.alice(page("printf '%s\\n' '.cache"))
+    a.alice(page("MAILTO").partition(" alice ")[2])
+
+
+def encryption(page: Pages, a: Machine, *_: Machine) -> None:
+    """ENCRYPTION: a link opens a file, with p2pfs and without."""
+    store, *gets = page("p2pfs-cli store --encrypt diary").splitlines()
+    link = a.alice(store).split()[0]
+    cid, key = link.removeprefix("p2pfs:").split("#k=")
+    a.export(LINK=link)
+    for get in gets:
+        a.alice(get.replace("p2pfs:bafkrei…#k=AAEC…", link))
+    a.alice("cmp back diary.txt; cmp again diary.txt")
+    a.root(f"KEY={key}\n" + page("p2pfs-cli get bafkrei", **{"bafkrei…": cid}) + "cmp file ~alice/diary.txt")
+
+
+def http(page: Pages, a: Machine, *_: Machine) -> None:
+    """API, GATEWAY and DASHBOARD: curl, and the clients of IPFS."""
+    cid = a.alice("p2pfs-cli id photos").split()[0]
+    a.alice(page("URL=") + "cmp copy.mkv movie.mkv")
+    a.alice(page("TOKEN=$(", **{"CID/path/file": f"{cid}/a.txt"}).strip() + " | cmp - photos/a.txt")
+    a.alice(page("p2pfs-cli web  "))
+    a.export(TOKEN=a.alice(page("p2pfs-cli token --role=store")), GATEWAY="http://127.0.0.1:4880", CID=cid)
+    a.alice(page("tar -C photos"))
+    a.configure("gateway", "anonymous", "read")
+    a.root(page("systemctl reload p2pfs-node"))
+    a.until(f"curl http://127.0.0.1:4880/ipfs/{cid}/a.txt")
+    a.alice("ln -s /opt/tools/node_modules; PATH=$PATH:$PWD/node_modules/.bin\n" + page('curl "$GATEWAY'))
+    a.alice("diff -r out photos")
+    a.alice(page("IPFS_GATEWAY=") + " | grep hello")
+
+
+def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
+    """SECURITY: a client on another machine, until it is revoked."""
+    grant, there = page("p2pfs-cli grant").splitlines()
+    granted = b.alice(grant).split()[-1]
+    b.alice(there)
+    b.alice(written(".config/p2pfs/client.ini", page("[client]\n")) + "; cp -a alice .config/p2pfs/work")
+    b.alice(page("p2pfs-cli --cluster=work ls"))
+    a.root(page("p2pfs-cli forget --revoke ID", ID=granted))
+    b.alice(f"! {there}")
+    b.alice("rm -r .config; mkdir authority; cd authority\n" + page("umask 077"))
+
+
+def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> None:
+    """S3: one machine by itself, then the cluster, and a move from the one to the other."""
+    d.alice(FILES)
+    alone = d.alice(f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data')}) &> said & echo $!")
+    d.until("grep AWS_SECRET ~alice/said")
+    key, secret = (d.alice(f"grep -oP '{name}=\\K\\S+' said") for name in ("KEY_ID", "SECRET_ACCESS_KEY"))
+    d.alice(page("export AWS_").replace("…", key, 1).replace("…", secret) + "cmp a.jpg b.jpg")
+
+    said = a.alice(page("p2pfs-cli s3 key new  ") + "export -p | grep AWS_ >> .variables")
+    spare = said.partition("KEY_ID=")[2].split()[0]
+    a.root(f"echo {d.ip} old >> /etc/hosts")
+    script = written("docs/migrate.py", (ROOT / "docs" / "migrate.py").read_text())
+    migration = page("export SOURCE_", KEY=key, SECRET=secret) + page("python3 docs/migrate.py copy --delete")
+    a.alice(f"{script}\n{migration.replace('old:9000', 'old:4881')}")
+    d.alice(f"kill {alone}")
+    a.alice("aws s3 cp a.jpg s3://photos/public/")
+    for begin in ("put-bucket-versioning", "put-bucket-policy", "create-bucket", "put-bucket-cors"):
+        a.alice(page(f"aws s3api {begin}"))
+    a.alice(page("aws s3 cp --acl") + " a.jpg s3://photos/open.jpg; curl http://127.0.0.1:4881/photos/open.jpg")
+    a.alice(page("openssl rand"))
+    for begin in ("s3 key rm", "s3 quota", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg", "snapshot backups",
+                  "snapshot photos"):
+        a.alice(page(f"p2pfs-cli {begin}", ACCESS_KEY=spare))
+    a.alice(f"mkdir got; cd got; {page('p2pfs-cli get photos/2024')}")
+
+    a.alice(f"mv photos photos.old; ({page('mkdir -p ~/photos')}) &> mount.log &")
+    a.until("su alice -c 'cmp ~/a.jpg ~/photos/public/a.jpg'")
+    a.alice("fusermount3 -u photos")
+    a.alice(written(".config/p2pfs/s3.env", a.alice(page("p2pfs-cli s3 key new"))))
+    a.alice(written(".config/systemd/user/photos.service", page("[Unit]")))
+    a.root("systemctl start user@$(id -u alice)")
+    a.alice(page("systemctl --user") + "; cp db.dump photos/")
+    a.until("p2pfs-cli cat s3://photos/db.dump | cmp - ~alice/db.dump")

@@ -1,0 +1,116 @@
+"""Data directories with very many blocks or pins, made without storing: nothing is synced, they are for one run."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from devtools.bench.s3 import key_of
+from p2pfs.core.ipld.balanced import BalancedLayout, Link
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, digest_of, multihash
+from p2pfs.core.ipld.profile import profile
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.raft.log import LogEntry
+from p2pfs.gateway.s3.rows import OBJECT, Object
+from p2pfs.store.layout import SHARD_FOLDERS
+from p2pfs.store.meta.catalog import Catalog
+from p2pfs.store.meta.raft_log import RaftStorage, command
+
+LEAF_BYTES = 32
+CACHE_KIB = 1024 * 1024
+ROOTS = 10_000
+"""Distinct one-block files that many pins name, so that a million pins do not need a million files."""
+
+
+def write_block(data_dir: Path, cid: CID, data: bytes) -> None:
+    """A block where a node looks for it. The shard folders are there."""
+    name = digest_of(cid.multihash).hex()
+    fd = os.open(f"{data_dir}/blocks/{name[:3]}/{name}", os.O_WRONLY | os.O_CREAT, 0o440)
+    os.write(fd, data)
+    os.close(fd)
+
+
+def make_folders(data_dir: Path) -> None:
+    """The shard folders."""
+    for name in SHARD_FOLDERS:
+        (data_dir / "blocks" / name).mkdir(parents=True, exist_ok=True)
+
+
+def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
+    """The root of a file of so many small leaves of random bytes, and all blocks of it, the branches last."""
+    chosen, layout = profile(), BalancedLayout(profile())
+    leaves = [os.urandom(LEAF_BYTES) for _ in range(blocks)]
+    names = [CID(RAW, multihash(chosen.hash_code, data)) for data in leaves]
+    branches = [branch for name, data in zip(names, leaves, strict=True)
+                for branch in layout.add(Link(name, len(data), len(data)))]
+    root, rest = layout.finish()
+    written = [(branch.cid, branch.data) for branch in [*branches, *rest]]
+    return root.cid, iter([*zip(names, leaves, strict=True), *written])
+
+
+def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
+    """One file of so many blocks, whole in each of these data directories, and its pin."""
+    root, written = file_of(blocks)
+    for data_dir in data_dirs:
+        make_folders(data_dir)
+    for cid, data in written:
+        for data_dir in data_dirs:
+            write_block(data_dir, cid, data)
+    for data_dir in data_dirs:
+        with_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *_times(0), "bench")])
+
+
+def fill_pins(data_dir: Path, pins: int) -> None:
+    """So many pins of small files."""
+    with_pins(data_dir, some_pins(pins, small_files(data_dir, min(ROOTS, pins))))
+
+
+def small_files(data_dir: Path, count: int) -> list[CID]:
+    """So many of one block each."""
+    make_folders(data_dir)
+    roots = []
+    for _ in range(count):
+        data = os.urandom(LEAF_BYTES)
+        roots.append(CID(RAW, multihash(SHA2_256, data)))
+        write_block(data_dir, roots[-1], data)
+    return roots
+
+
+def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
+    """So many small objects in a bucket of a node that is alone and does not run, a thousand by each change."""
+    roots = small_files(data_dir, min(ROOTS, objects))
+    values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
+    ledger = RaftStorage(data_dir / "ledger.sqlite")
+    level = ledger.level
+    for first in range(0, objects, 1000):
+        level = level._replace(seq=level.seq + 1)
+        rows = (Row(RowKey(OBJECT, bucket, key_of(it)), 0, values[it % ROOTS]) for it in range(first, first + 1000))
+        ledger.apply([LogEntry(level.seq, level.term, command(rows))], level)
+    ledger.close()
+
+
+def some_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
+    """Pins of these roots, as a directory tree of files would be named."""
+    for number in range(first, first + count):
+        root = roots[number % len(roots)]
+        name = f"some/folder/of-files/file-{number:07}.bin"
+        yield Pin(root, name, LEAF_BYTES, digest_of(root.multihash).hex(), 1, 1, *_times(number), "o" * 52)
+
+
+def with_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
+    """Add pins to the catalog of a node that does not run."""
+    catalog = Catalog(data_dir / "catalog.sqlite")
+    catalog._db.execute("PRAGMA synchronous = OFF")
+    catalog._db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
+    catalog.merge(pins)
+    catalog.close()
+
+
+def _times(number: int) -> tuple[int, int]:
+    """When a pin was created, and its stamp."""
+    now_s = int(time.time())
+    return now_s, (now_s * 1000 << 16) + number

@@ -1,0 +1,48 @@
+"""A bucket by its objects: one real node, whose ledger was filled before it starts."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import statistics
+from collections.abc import Iterator
+from pathlib import Path
+
+from devtools.bench.s3 import SMALL_BYTES, key_of, list_ms
+from devtools.harness.cluster import Cluster, free_port, wait_until
+from devtools.harness.s3 import S3Client, make_key
+from devtools.scale.blocks import SLOW_S
+from devtools.scale.layout import fill_objects
+from devtools.scale.measure import MIB, Row, seconds_of
+
+PUTS = 300
+
+
+def bucket(folder: Path, objects: int) -> Iterator[Row]:
+    """A start, the first audit, lists and PUTs, and the audit after these and one removal."""
+    door = S3Client([port := free_port()])
+
+    def put() -> None:
+        answer = door("PUT", f"/bench/{os.urandom(8).hex()}", os.urandom(SMALL_BYTES))
+        assert answer.status == 200, answer
+
+    try:
+        with Cluster(folder, 1, s3__listen=f"127.0.0.1:{port}") as (node,):
+            make_key(node.control)
+            door("PUT", "/bench")
+            node.stop()
+            fill_objects(node.data_dir, "bench", objects)
+            os.sync()
+            yield Row("objects: start to READY", objects, node.start().ready_s, "s")
+            cpu_s = node.cpu_s()
+            wait_until(lambda: node.metric("p2pfs_audits_total"), SLOW_S, "the first audit is over")
+            yield Row("objects: CPU of the first audit", objects, node.cpu_s() - cpu_s, "s")
+            yield Row("objects: a page of 1,000 keys", objects, list_ms(port, objects), "ms")
+            yield Row("objects: a PUT", objects, 1000 * statistics.median(seconds_of(put) for _ in range(PUTS)), "ms")
+            door("DELETE", f"/bench/{key_of(objects // 2)}")
+            cpu_s = node.cpu_s()
+            node.cli("gc", timeout=SLOW_S)
+            yield Row("objects: CPU of a later audit", objects, node.cpu_s() - cpu_s, "s")
+            yield Row("objects: memory, at most", objects, node.memory("VmHWM") / MIB, "MiB")
+    finally:
+        shutil.rmtree(folder)

@@ -1,0 +1,54 @@
+"""The table of all verbs: each has one function."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from p2pfs.cli.access import forget, grant, invite, token, web
+from p2pfs.cli.context import Call
+from p2pfs.cli.doctor import doctor
+from p2pfs.cli.get_commands import cat, export_car, get
+from p2pfs.cli.health import peers, status
+from p2pfs.cli.maintenance import audit, can_stop, drain, gc, raise_copies, scrub
+from p2pfs.cli.names import df, explain, ls, remove, restore, stat
+from p2pfs.cli.recovery import ledger
+from p2pfs.cli.s3 import s3, snapshot
+from p2pfs.cli.store_commands import id_, import_car, store
+
+
+def top(call: Call) -> int:
+    """Threads, keys and a terminal: other verbs start without them."""
+    from p2pfs.cli.top import top
+
+    return top(call)
+
+
+def completion(call: Call) -> int:
+    """A script of some length: only its own verb reads it."""
+    from p2pfs.cli.completion.scripts import completion
+
+    return completion(call)
+
+
+def help_(call: Call) -> int:
+    """Texts: only who asks for them reads them."""
+    from p2pfs.cli.help_pages import help_
+
+    return help_(call)
+
+
+VERBS: dict[str, Callable[[Call], int]] = {
+    "s3": s3, "ledger": ledger,
+    "store": store, "get": get, "cat": cat, "ls": ls, "stat": stat, "df": df, "explain": explain,
+    "rm": remove, "restore": restore, "id": id_, "import": import_car, "export": export_car, "snapshot": snapshot,
+    "peers": peers, "status": status,
+    "doctor": doctor, "top": top,
+    "audit": audit, "scrub": scrub, "gc": gc, "raise": raise_copies,
+    "can-stop": can_stop, "drain": drain, "forget": forget, "grant": grant,
+    "invite": invite, "token": token, "web": web,
+    "completion": completion, "help": help_,
+}
+"""Every verb; the usage text names the same ones, and a test compares.
+
+`s3` and `ledger` are the first: other verbs are words of them.
+"""

@@ -1,0 +1,70 @@
+"""What the scripts of `completion` call at each Tab: `p2pfs-cli __complete bash LINE REPLACED`, or `words WORD...`.
+
+The first line that it prints is what the shell is to add: `files`, or `names`; then come candidates, one a line.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+from p2pfs import errors
+from p2pfs.cli.completion import bash_line, candidates
+
+if TYPE_CHECKING:
+    from p2pfs.client.api.names import NamesApi
+
+
+def main(how: str, *words: str) -> int:
+    """Print what may stand there."""
+    if how == "bash":
+        line, replaced = words
+        typed = bash_line.parse(line)
+        found = _find(typed.before, typed.current)
+        found = found._replace(words=[bash_line.completion(line, replaced, word) for word in found.words])
+    else:
+        found = _find(list(words[:-1]), words[-1])
+    lines = ["files" if found.are_files else "names", *found.words]
+    sys.stdout.buffer.write("".join(f"{line}\n" for line in lines).encode("utf-8", "replace"))
+    return 0
+
+
+def _find(before: list[str], current: str) -> candidates.Candidates:
+    if before and before[-1] in ("<", ">"):
+        return candidates.Candidates([], are_files=True)
+
+    def ask(kind: str, start: str) -> list[str]:
+        from p2pfs.cli.completion import remote_names
+        from p2pfs.client.settings import read_settings
+
+        try:
+            if kind == "CLUSTER":
+                return [name for name in read_settings().clusters if name.startswith(start)]
+            with _client(before, kind) as client:
+                return remote_names.names(client, kind, start)
+        except errors.P2pfsError:
+            return []
+
+    return candidates.find(before, current, ask)
+
+
+def _client(before: list[str], kind: str) -> NamesApi:
+    """Of the node that the line names, if it does. What most are asked is loaded in half the time of all."""
+    import os
+
+    from p2pfs.cli.completion.remote_names import ASK_S, OF_OPERATORS
+
+    if kind in OF_OPERATORS:
+        from p2pfs.client.client import Client as Asked
+    else:
+        from p2pfs.client.api.names import NamesApi as Asked  # type: ignore[assignment]
+
+    def value(option: str) -> str | None:
+        for number, word in enumerate(before):
+            if word == option and before[number + 1:]:
+                return os.path.expanduser(before[number + 1])
+            if word.startswith(f"{option}="):
+                return os.path.expanduser(word.partition("=")[2])
+        return None
+
+    return Asked(value("--node"), tls_dir=value("--tls-dir"), cluster=value("--cluster"), timeout_s=ASK_S)

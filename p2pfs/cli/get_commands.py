@@ -1,0 +1,109 @@
+"""Verbs that give content back: get, cat, export."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterable
+
+from p2pfs import errors
+from p2pfs.cli.context import Call, plain
+
+STDOUT = "-"
+
+
+def get(call: Call) -> int:
+    """A whole file or directory, or a file on standard output."""
+    target = chosen_target(call)
+    if call.options["--update"]:
+        return update(call, target)
+    if wrong := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
+        raise errors.UsageError(f"{wrong} goes with --update")
+    if is_stdout(target):
+        write_file(call)
+        return 0
+    with call.output.progress(call.shown_ref) as progress:
+        path = call.client.get(call.ref, target, force=call.options["--force"], progress=progress)
+    call.output.result({"ref": call.ref, "path": str(path)}, str(path))
+    return 0
+
+
+def update(call: Call, target: str | None) -> int:
+    """A directory that is there, and how many files and links of it are new, changed, the same, deleted, and kept."""
+    dry_run = call.options["--dry-run"]
+    if call.options["--force"] or is_stdout(target):
+        raise errors.UsageError("--update makes a directory equal; it goes with no --force, and not to standard output")
+    with call.output.progress(call.shown_ref) as progress:
+        done = call.client.get(
+            call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
+        )
+    text = f"{done.new} new, {done.changed} changed, {done.same} the same, {done.deleted} deleted, {done.kept} kept"
+    call.output.result(
+        {"ref": call.ref, **plain(done), "dry_run": dry_run}, f"{done.path}: {text}{' (dry run)' if dry_run else ''}"
+    )
+    return 0
+
+
+def chosen_target(call: Call) -> str | None:
+    """Where it is to go, by -o or as the last word. `HEX64 NAME` is what sha256sum prints, unless HEX64 is a name."""
+    target: str | None = call.options["TARGET"]
+    output: str | None = call.options["--output"]
+    if target is None:
+        return output
+    if output is not None:
+        raise errors.UsageError(f"{target} and --output={output} both say where to put it; give one of them")
+    if re.fullmatch("[0-9a-fA-F]{64}", call.ref):
+        try:
+            call.client.stat(call.ref)
+        except (errors.NotFound, errors.BadCid):
+            call.ref = f"sha256:{call.ref.lower()}"
+    return target
+
+
+def cat(call: Call) -> int:
+    """Bytes of a file on standard output."""
+    offset, length = call.size("--offset"), call.size("--length")
+    write_file(call, offset or 0, length)
+    return 0
+
+
+def write_file(call: Call, offset: int = 0, length: int | None = None) -> None:
+    """A file's bytes to standard output. Raises UsageError for what is none, with the command that takes it."""
+    try:
+        write_pieces(call.client.read(call.ref, offset, length))
+    except errors.UsageError:
+        kind = call.client.stat(call.ref).type
+        if kind == "file":
+            raise
+        inside = f", or name a file inside it: {call.shown_ref.rstrip('/')}/NAME" if kind == "directory" else ""
+        raise errors.UsageError(
+            f"{call.shown_ref} is a {kind}; cat and -o - take files only; get it with -o PATH{inside}"
+        ) from None
+
+
+def write_pieces(pieces: Iterable[bytes]) -> None:
+    """Bytes to standard output, unbuffered: they are large already."""
+    from p2pfs.client.download.special_files import write_all
+
+    with open(sys.stdout.fileno(), "wb", buffering=0, closefd=False) as stdout:
+        write_all(stdout, pieces)
+
+
+def is_stdout(target: str | None) -> bool:
+    """True for `-`, and for a path like /dev/stdout: no result may be printed behind the bytes."""
+    from p2pfs.client.download.special_files import own_descriptor
+
+    return target == STDOUT or (target is not None and own_descriptor(target) == sys.stdout.fileno())
+
+
+def export_car(call: Call) -> int:
+    """A CAR, complete under its name or not at all; `-` streams."""
+    target = call.options["--output"]
+    with call.output.progress(call.shown_ref) as progress:
+        if is_stdout(target):
+            with open(sys.stdout.fileno(), "wb", closefd=False) as stdout:
+                call.client.export_car(call.ref, stdout, progress=progress)
+            return 0
+        blocks = call.client.export_car(call.ref, target, force=call.options["--force"], progress=progress)
+    call.output.result({"ref": call.ref, "path": target, "blocks": blocks}, target)
+    return 0

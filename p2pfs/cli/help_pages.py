@@ -1,0 +1,60 @@
+"""What one verb does, with its options and examples: `p2pfs-cli help VERB`, `p2pfs-cli VERB --help`."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+
+from p2pfs import errors
+from p2pfs.cli import grammar
+from p2pfs.cli.context import Call
+from p2pfs.cli.examples import CODES, EXAMPLES
+from p2pfs.cli.grammar import PROGRAM
+from p2pfs.cli.usage import USAGE
+
+
+def help_(call: Call) -> int:
+    """A verb's page, or the whole text."""
+    verb = call.options["VERB"]
+    print(page(verb) if verb else USAGE, end="")
+    return 0
+
+
+def asked_with(words: list[str]) -> str:
+    """What `--help` among these words shows. Raises UsageError for a verb that does not exist."""
+    verb = next((word for word in words if word in EXAMPLES), None)
+    if verb is None and not words[0].startswith("-"):
+        verb = words[0]  # `add --help`: the page says which one was meant
+    return page(verb) if verb else USAGE
+
+
+def page(verb: str) -> str:
+    """All that the usage text says of one verb, and examples. Raises UsageError when there is none."""
+    if verb not in EXAMPLES:
+        from p2pfs.cli import usage_errors
+
+        raise errors.UsageError(usage_errors.no_verb(verb, list(EXAMPLES)))
+    lines = grammar.usages_of(verb)
+    parts = [f"{PROGRAM} {name}: {text}" for name, text in does(verb)]
+    parts.append("Usage:\n" + "\n".join(f"  {PROGRAM} {line.rstrip()}" for line in lines))
+    if options := grammar.options_of(lines):
+        parts.append("Options:\n" + "\n".join(options))
+    if any("REF" in line for line in lines):
+        parts.append("REF, the name of something stored:\n" + grammar.section("REF, "))
+    if verb in CODES:
+        code, meaning = CODES[verb]
+        parts.append(f"Exit code {code}: {meaning}. The others: {PROGRAM} --help")
+    parts.append("Examples:\n" + EXAMPLES[verb])
+    everywhere = " ".join(grammar.names(text)[-1] for text in grammar.options_of_all())
+    parts.append(f"Options of all verbs, as {PROGRAM} --help explains them:\n  {everywhere}")
+    return "\n\n".join(part.strip("\n") for part in parts) + "\n"
+
+
+def does(verb: str) -> list[tuple[str, str]]:
+    """Name and description of a verb, or of each of its subcommands, as they stand in the list of all."""
+    titles = ("content", "the cluster", "your shell")
+    entries = (text.strip().partition("  ") for title in titles for text in grammar.entries(f"Verbs for {title}"))
+    return [
+        (name, textwrap.fill(re.sub(r"\n +", " ", text.strip()), 100, initial_indent=" " * 20).lstrip())
+        for name, _, text in entries if name.split()[0] == verb
+    ]

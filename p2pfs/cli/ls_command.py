@@ -1,0 +1,196 @@
+"""`ls`: a table that fits the terminal for people, and the lines that it always printed for programs."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from p2pfs import errors
+from p2pfs.cli.context import Call, number, plain, size
+from p2pfs.cli.s3 import list_buckets
+from p2pfs.terminal import printable
+
+if TYPE_CHECKING:
+    from p2pfs.client.answers import Entry, Listed, PinRow
+
+    Shown = PinRow | Entry | Listed
+
+Row = TypeVar("Row")
+
+FIRST = 100
+"""So many rows say how wide the column of names has to be; if there are more, it takes the room that there is."""
+KINDS = {"file": "file", "directory": "dir", "symlink": "link", None: "-"}
+ELLIPSIS = "\u2026"
+ORDERS: dict[str, Callable[[Any], Any]] = {
+    "name": lambda row: (row.name.casefold(), row.name),
+    "size": lambda row: -(row.size or 0),
+    "date": lambda row: -(_date_of(row) or 0),
+}
+
+
+def ls(call: Call) -> int:
+    """Each name once, the versions of one, the entries of a directory, the objects of a bucket, all buckets, or names
+    that are gone.
+    """
+    options = call.options
+    if options["--removed"]:
+        return _removed(call)
+    ref = call.refs[0] if options["REF"] else None
+    if ref == "s3://":
+        return list_buckets(call)
+    if options["--versions"]:
+        if ref is None:
+            raise errors.UsageError("--versions is for one name: p2pfs-cli ls --versions NAME")
+        return _versions(call, ref)
+    is_for_people = sys.stdout.isatty() and not call.output.is_json
+    rows = _ordered(call, _rows(call, ref, is_for_people))
+    first = next(rows, None)
+    rows = itertools.chain([] if first is None else [first], rows)
+    if is_for_people and getattr(first, "link", None) is None:
+        call.output.rows(({}, text) for text in table(rows, _columns()))
+    else:
+        call.output.rows((plain(row), f"{name_of(row):<59}  {number(row.size):>14}  {row.name}") for row in rows)
+    return 0
+
+
+def _rows(call: Call, ref: str | None, is_for_people: bool) -> Iterator[Shown]:
+    """What a REF means; what nothing is called may be a pattern."""
+    if ref is not None:
+        try:
+            yield from call.client.ls(ref)
+            return
+        except errors.NotFound:
+            if {*"*?["}.isdisjoint(ref):
+                raise
+    found: Iterable[Shown] = call.client.names(pattern=ref) if is_for_people else call.client.pins(pattern=ref)
+    is_any = False
+    for row in found:
+        is_any = True
+        yield row
+    if ref is not None and not is_any:
+        raise errors.NotFound(f"no name is like {ref!r}")
+
+
+def _ordered(call: Call, rows: Iterator[Row]) -> Iterator[Row]:
+    column, is_reversed = call.options["--sort"], call.options["--reverse"]
+    if column is not None and column not in ORDERS:
+        raise errors.UsageError(f"--sort: {column[:40]!r} is no column; there are {', '.join(ORDERS)}")
+    found = rows if column is None else iter(sorted(rows, key=ORDERS[column]))
+    return reversed(list(found)) if is_reversed else found
+
+
+def name_of(row: Shown) -> str:
+    """What a row can be called by: its CID, or its link."""
+    return str(getattr(row, "link", None) or row.cid)
+
+
+# --- for people --------------------------------------------------------------------------------------
+
+def table(rows: Iterator[Shown], columns: int) -> Iterator[str]:
+    """Name, size, date, kind and the ends of the CID, in so many columns; it begins before the last row is there."""
+    first = list(itertools.islice(rows, FIRST))
+    has_dates = any(_date_of(row) is not None for row in first)
+    room = max(10, columns - (47 if has_dates else 29))
+    width = min(room, max((cells(_title(row)) for row in first), default=0)) if len(first) < FIRST else room
+    for row in itertools.chain(first, rows):
+        when = f"{date(_date_of(row)):<16}  " if has_dates else ""
+        kind, cid = KINDS.get(getattr(row, "type", None), "-"), str(row.cid)
+        yield f"{fitted(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {cid[:4]}{ELLIPSIS}{cid[-6:]}"
+
+
+def _title(row: Shown) -> str:
+    older = (getattr(row, "versions", None) or 1) - 1
+    return (printable(row.name).replace("\n", "?") or "(no name)") + (f" (+{older} older)" if older > 0 else "")
+
+
+def _date_of(row: Shown) -> float | None:
+    """When it was stored or changed; of a name that is gone, until when it can be restored."""
+    if getattr(row, "versions", None) and (until := getattr(row, "until", None)):
+        return float(until)
+    found: float | None = getattr(row, "created", None) or (getattr(row, "mtime", None) or [None])[0]
+    return found
+
+
+def date(seconds: float | None) -> str:
+    """Wall clock for people, to the minute."""
+    return "-" if seconds is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds))
+
+
+def cells(text: str) -> int:
+    """Columns that a terminal takes for it: two for most of CJK and emoji."""
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
+
+
+def fitted(text: str, width: int) -> str:
+    """Exactly so wide: filled up, or with its middle left out, as both ends of a path tell more."""
+    if cells(text) > width:
+        head, tail = text[: width // 2], text[-(width // 2):]
+        while cells(head) + cells(tail) >= width:
+            head, tail = (head[:-1], tail) if cells(head) > cells(tail) else (head, tail[1:])
+        text = f"{head}{ELLIPSIS}{tail}"
+    return text + " " * (width - cells(text))
+
+
+def _versions(call: Call, name: str) -> int:
+    """The versions of a name with their whole CIDs, since that is what a version goes by."""
+    rows = _ordered(call, call.client.history(name))
+    if call.output.is_json or not sys.stdout.isatty():
+        call.output.rows((plain(row), _version_line(row)) for row in rows)
+        return 0
+    has_room, known = _columns() >= 87, None
+    for row in rows:
+        until = None if row.until is None else date(row.until)
+        if until != known:
+            call.output.result({}, f"removed; restore brings them back, the newest first, until {until}:")
+            known = until
+        call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if has_room else ""))
+    return 0
+
+
+def _removed(call: Call) -> int:
+    """Names that are gone, of each pattern in turn."""
+    unknown: list[str] = []
+
+    def found() -> Iterator[Listed]:
+        for pattern in call.options["PATTERN"] or [None]:
+            rows = call.client.removed(pattern=pattern)
+            first = next(rows, None)
+            if first is not None:
+                yield from itertools.chain([first], rows)
+            elif pattern is not None:
+                unknown.append(pattern)
+
+    rows = _ordered(call, found())
+    if call.output.is_json or not sys.stdout.isatty():
+        call.output.rows(
+            (plain(row), f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.until)}  {row.name}") for row in rows
+        )
+    elif (first := next(rows, None)) is not None:
+        call.output.result({}, "removed; p2pfs-cli restore NAME brings each back until the time that is beside it:")
+        call.output.rows(({}, text) for text in table(itertools.chain([first], rows), _columns()))
+    if unknown:
+        raise errors.NotFound(f"no removed name is like {', '.join(map(repr, unknown))}")
+    return 0
+
+
+def _version_line(row: Listed) -> str:
+    state = "stored" if row.until is None else "removed"
+    return f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.created)}  {state}"
+
+
+def _utc(seconds: float | None) -> str:
+    """Wall clock for programs."""
+    return "-" if seconds is None else time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
+
+
+def _columns() -> int:
+    import shutil
+
+    return shutil.get_terminal_size().columns

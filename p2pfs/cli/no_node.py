@@ -1,0 +1,136 @@
+"""Why no node answers, as far as this machine can tell: for `doctor`. It only looks."""
+
+from __future__ import annotations
+
+import contextlib
+import grp
+import os
+import pwd
+import shutil
+import socket
+import stat
+import struct
+import subprocess
+
+from p2pfs import errors
+from p2pfs.client.diagnosis import Finding
+from p2pfs.client.rpc.pool import SYSTEM_SOCKET, default_address, is_socket_path
+
+UNIT = "p2pfs-node"
+UNIT_FILES = tuple(f"{folder}/{UNIT}.service" for folder in ("/etc/systemd/system", "/usr/lib/systemd/system"))
+JOURNAL_S = 5.0
+LAST_LINES = 5
+STATES = {
+    "T": "it was stopped (SIGSTOP, or a debugger): `kill -CONT {pid}` lets it go on",
+    "D": "it waits for a disk that does not answer: look at `dmesg`",
+    "Z": "it has ended, and its parent did not notice: restart the service",
+}
+"""By the letter of proc(5)."""
+
+
+def why_no_node(address: str, error: errors.P2pfsError) -> list[Finding]:
+    """What is wrong; at least one finding."""
+    if not is_socket_path(address):
+        host = address.rpartition(":")[0]
+        return [Finding("", str(error), f"run `p2pfs-cli doctor` on {host}; if a node answers there, look for a "
+                        "firewall between, and at --tls-dir")]
+    found = _at_socket(address, error)
+    return [found, *_elsewhere(address)]
+
+
+def _at_socket(path: str, error: errors.P2pfsError) -> Finding:
+    try:
+        is_socket = stat.S_ISSOCK(os.stat(path).st_mode)
+    except PermissionError:
+        return Finding("", f"this user may not look at {path}", _let_in(os.path.dirname(path)))
+    except OSError:
+        return Finding("", f"no node runs here with the control socket {path}", _how_to_start(os.path.dirname(path)))
+    if not is_socket:
+        return Finding("", f"{path} is no control socket", "name the one of the node with --node or P2PFS_NODE")
+    if not os.access(path, os.R_OK | os.W_OK):
+        return Finding("", f"this user may not open {path}", _let_in(path))
+    pid = _who_listens(path)
+    if pid is None:
+        return Finding("", f"the node of {path} has died: its socket is there, and nobody listens", _last_words(path))
+    state = STATES.get(_state(pid), "it is overloaded or hangs: `kill -USR1 {pid}` has it log what it does")
+    return Finding("", f"a node runs here (pid {pid}), and does not answer: {error}", state.format(pid=pid))
+
+
+def _let_in(path: str) -> str:
+    """What lets this user in where a path may be opened by its owner and group only."""
+    while path and not os.path.exists(path):
+        path = os.path.dirname(path)
+    try:
+        found = os.stat(path)
+        owner, group = pwd.getpwuid(found.st_uid).pw_name, grp.getgrgid(found.st_gid).gr_name
+    except (OSError, KeyError):
+        return "ask as the node's user, or root"
+    me = pwd.getpwuid(os.getuid()).pw_name
+    if found.st_mode & 0o060 and group != "root":
+        return f"as root: `usermod --append --groups {group} {me}`, then log in again; or ask as {owner}"
+    return f"it belongs to {owner}, for that user alone: ask as {owner}, or let a group in ([node] control_mode)"
+
+
+def _how_to_start(data_dir: str) -> str:
+    if any(map(os.path.exists, UNIT_FILES)):
+        return f"`systemctl start {UNIT}`\n{_journal()}"
+    if os.path.exists(os.path.join(data_dir, "identity.pem")):
+        return f"its data is in {data_dir}: start it with `p2pfs-node -c FILE`; {_own_log()}"
+    return "start one with `p2pfs-node -c FILE`, or say where it is with --node or P2PFS_NODE"
+
+
+def _last_words(path: str) -> str:
+    if any(map(os.path.exists, UNIT_FILES)):
+        return f"`systemctl restart {UNIT}`; nothing that was acknowledged is lost\n{_journal()}"
+    return (
+        f"start it again, nothing that was acknowledged is lost; {_own_log()}; `dmesg | grep -i oom` says whether it "
+        "was killed for memory"
+    )
+
+
+def _own_log() -> str:
+    return "what it said last went to its standard error, wherever who started it sent that"
+
+
+def _journal() -> str:
+    """What the service said last, if this user may read it, and where the rest is."""
+    where = f"its log: `journalctl -u {UNIT} -n 50`"
+    if shutil.which("journalctl") is None:
+        return where
+    command = ["journalctl", "-u", UNIT, "-n", str(LAST_LINES), "-o", "cat", "--no-pager", "-q"]
+    with contextlib.suppress(OSError, subprocess.SubprocessError):
+        said = subprocess.run(  # noqa: S603 - nothing in it is anybody's input
+            command, capture_output=True, text=True, errors="replace", timeout=JOURNAL_S, check=False
+        )
+        if lines := said.stdout.splitlines():
+            return "\n".join([f"{where}; it ends with", *(f"  {line}" for line in lines)])
+    return f"{where}, as root or a member of the group systemd-journal"
+
+
+def _who_listens(path: str) -> int | None:
+    """The process behind a control socket; None when nobody listens any more."""
+    with socket.socket(socket.AF_UNIX) as probe:
+        try:
+            probe.settimeout(1.0)
+            probe.connect(path)
+            # The one that called listen(2), whoever accepts.
+            return int(struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
+        except ConnectionRefusedError:
+            return None
+        except OSError:
+            return 0  # its queue is full: it hangs
+
+
+def _state(pid: int) -> str:
+    with contextlib.suppress(OSError, IndexError), open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b") ")[2][:1].decode("ascii")
+    return ""
+
+
+def _elsewhere(address: str) -> list[Finding]:
+    """Other control sockets on this machine that somebody may have meant."""
+    known = {SYSTEM_SOCKET, default_address()} - {address}
+    return [
+        Finding("", f"another node listens at {path}", f"`export P2PFS_NODE={path}`, if that is the one", False)
+        for path in sorted(known) if is_socket_path(path) and os.path.exists(path) and _who_listens(path) is not None
+    ]

@@ -1,0 +1,108 @@
+"""From the words of a command line to an exit code. Imports are lazy throughout: a short command starts quickly."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import os
+import signal
+import sys
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Any
+
+from docopt import DocoptExit, docopt
+
+from p2pfs import errors, version
+from p2pfs.cli.commands import VERBS
+from p2pfs.cli.context import Call
+from p2pfs.cli.grammar import grammar
+from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
+
+PATHS = (
+    "PATH", "FILE", "BACKUP", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir", "--node",
+)
+SIGPIPE_EXIT = 128 + signal.SIGPIPE
+
+
+def main(argv: Sequence[str] | None = None) -> int:
+    """Run one command; its exit code, as `p2pfs-cli --help` lists them."""
+    words = list(sys.argv[1:] if argv is None else argv)
+    signal.signal(signal.SIGTERM, _interrupt)
+    open_stderr()
+    output = Output(is_json="--json" in words, is_quiet=False)
+    try:
+        require_stdout()
+        options = parse(words)
+        output = Output(options["--json"], options["--quiet"])
+        return run(options, output)
+    except errors.P2pfsError as error:
+        output.error(error)
+        return error.exit_code
+    except KeyboardInterrupt as signalled:
+        interrupted = errors.Interrupted("interrupted")
+        output.error(interrupted, signalled)
+        return interrupted.exit_code
+    except BrokenPipeError:
+        # Whoever read our output (`| head`) has seen enough.
+        silence_stdout()
+        return SIGPIPE_EXIT
+    except OSError as error:
+        from p2pfs.client.local_files import local_error
+
+        # An error of a file names it; what has no name is where the results go.
+        failure = local_error(error, None if error.filename else "standard output")
+        output.error(failure)
+        silence_stdout()
+        return failure.exit_code
+
+
+def parse(words: list[str]) -> dict[str, Any]:
+    """The options and arguments by their names in the usage text, None for those of other verbs.
+
+    Raises UsageError; exits for --help, --version.
+    """
+    shown, our_version = io.StringIO(), f"p2pfs-cli {version.VERSION}"
+    try:
+        with contextlib.redirect_stdout(shown):
+            parsed = docopt(grammar(words), words, version=our_version)
+        options = defaultdict(lambda: None, parsed)
+        return options | {name: _from_home(options[name]) for name in PATHS}
+    except DocoptExit:
+        from p2pfs.cli import usage_errors
+
+        raise errors.UsageError(usage_errors.explain(words, list(VERBS))) from None
+    except SystemExit:
+        from p2pfs.cli import help_pages, usage_errors
+
+        if unknown := usage_errors.unknown_letter(words):
+            raise errors.UsageError(unknown) from None
+        text = shown.getvalue()
+        if text.strip() != our_version:
+            text = help_pages.asked_with(words)
+        print(text, end="", flush=True)  # at once: when it gets nowhere, that is told
+        raise
+
+
+def _from_home(path: Any) -> Any:
+    """A shell leaves the ~ of `--output=~/x`, and one in quotes, to us. A folder of that name is what it says."""
+    if isinstance(path, list):
+        return [_from_home(one) for one in path]
+    return os.path.expanduser(path) if path and path.startswith("~/") and not os.path.lexists("~") else path
+
+
+def run(options: dict[str, Any], output: Output) -> int:
+    """Run the verb that was named."""
+    verb = next(name for name in VERBS if options[name])
+    call = Call(options, output)
+    try:
+        with call.in_time(), call.alarm():
+            code = VERBS[verb](call)
+            sys.stdout.flush()
+            return code
+    finally:
+        call.close()
+
+
+def _interrupt(number: int, frame: object) -> None:
+    raise KeyboardInterrupt

@@ -1,0 +1,73 @@
+"""What all parts of a client share: the way to its node, the user's secrets, the time that an operation has."""
+
+from __future__ import annotations
+
+import math
+import os
+from typing import TYPE_CHECKING, Self
+
+from p2pfs import errors
+from p2pfs.client.arguments import Ref, checks_arguments, ref_text
+from p2pfs.client.local_files import local_path
+from p2pfs.client.locate_node import find
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.pool import Pool
+from p2pfs.client.secrets import Passphrase, Secrets
+from p2pfs.client.settings import NodeLocation
+from p2pfs.crypt import is_link
+
+if TYPE_CHECKING:
+    from p2pfs.client.links import Sealed
+
+
+@checks_arguments
+class ClientBase:
+    """A node, reached over its control socket or by HOST:PORT."""
+
+    def __init__(
+        self, address: str | os.PathLike[str] | None = None, *, tls_dir: str | os.PathLike[str] | None = None,
+        timeout_s: float | None = None, key_file: str | os.PathLike[str] | None = None,
+        passphrase: Passphrase | None = None, cluster: str | None = None,
+    ) -> None:
+        """`address`: path of a control socket or HOST:PORT (with `tls_dir`); or `cluster`: as client.ini calls one.
+        Without them as $P2PFS_NODE or $P2PFS_CLUSTER, and $P2PFS_TLS_DIR, say, else client.ini, else the default data
+        directory's socket. `timeout_s` limits each operation as a whole; without it one may last as long as it
+        advances, and ends after 60 s of silence. `key_file` and `passphrase` (text, bytes, or what gives it when it is
+        needed) are for encrypted content whose key is not in its link. Nothing is connected yet.
+        """
+        self.timeout_s = timeout_s
+        self._secrets = Secrets(key_file, passphrase)
+        given = NodeLocation(local_path(address or ""), None if tls_dir is None else local_path(tls_dir))
+        place = find(given, cluster, lambda: self._secrets.settings)
+        self._calls = Calls(Pool(place.node, place.tls_dir))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        self._calls.pool.close()
+
+    @property
+    def address(self) -> str:
+        """Where the node is."""
+        return self._calls.pool.address
+
+    def _sealed(self, link: str) -> Sealed:
+        from p2pfs.client.links import Sealed
+
+        return Sealed(self._calls, self._secrets, link, self._deadline())
+
+    def _held(self, ref: Ref) -> str:
+        """What nodes call what a REF means: of a link they get no more than that."""
+        ref = ref_text(ref)
+        return self._sealed(ref).held() if is_link(ref) else ref
+
+    def _deadline(self) -> Deadline:
+        if self.timeout_s is not None and math.isnan(self.timeout_s):
+            raise errors.UsageError("timeout_s is no number (NaN)")
+        return Deadline(self.timeout_s)

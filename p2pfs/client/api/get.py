@@ -1,0 +1,145 @@
+"""The part of a client that gives content back."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Iterator
+from functools import partial
+from typing import IO, TYPE_CHECKING, Literal, overload
+
+from p2pfs import errors
+from p2pfs.client.answers import OnProgress, ReadEnd
+from p2pfs.client.api.base import ClientBase
+from p2pfs.client.arguments import Ref, checks_arguments, ref_text
+from p2pfs.client.download import special_files
+from p2pfs.client.local_files import Sha256, local_path
+from p2pfs.crypt import is_link
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from p2pfs.client.download.update import Updated
+
+BUFFER_BYTES = 128 * 1024
+
+
+@checks_arguments
+class GetApi(ClientBase):
+    """Files and directories on their way out, verified."""
+
+    @overload
+    def get(
+        self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
+        progress: OnProgress | None = None, update: Literal[False] = False,
+    ) -> Path: ...
+
+    @overload
+    def get(
+        self, ref: Ref, path: str | os.PathLike[str] | None = None, *, progress: OnProgress | None = None,
+        update: Literal[True], delete: bool = False, dry_run: bool = False,
+    ) -> Updated: ...
+
+    def get(
+        self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
+        progress: OnProgress | None = None, update: bool = False, delete: bool = False, dry_run: bool = False,
+    ) -> Path | Updated:
+        """Fetch a file or directory, verified; returns where it is now.
+
+        It appears under its name complete or not at all. An interrupted get leaves a hidden part beside it, and the
+        next one continues from that. `path`: the new name, or an existing folder to put it into; by default the current
+        folder. Raises Refused when the target exists (`force` overwrites a file), before anything is fetched. A pipe or
+        device is written to, as `read` gives the bytes.
+
+        `update`: make the directory `path`, which may be there, equal; only what differs is fetched, and each file is
+        old or new at any moment. What is only there stays, but with `delete`. `dry_run` only says what would be done.
+        """
+        from pathlib import Path
+
+        ref = ref_text(ref)
+        if update:
+            return self._update(ref, None if path is None else local_path(path), delete, dry_run, progress)
+        if delete or dry_run:
+            raise errors.UsageError("delete and dry_run are for an update; say so, too")
+        if path is not None and special_files.is_special(local_path(path)):
+            special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
+            return Path(path)
+        if is_link(ref):
+            return Path(self._sealed(ref).get(None if path is None else local_path(path), force, progress))
+        from p2pfs.client.download import get as download_get
+
+        target = None if path is None else local_path(path)
+        return Path(download_get.get(self._calls, ref, target, force, self._deadline(), progress))
+
+    def _update(
+        self, ref: str, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None
+    ) -> Updated:
+        from p2pfs.client import local_files
+        from p2pfs.client.download import get as download_get
+
+        with local_files.local_errors(target=path):
+            if is_link(ref):
+                return self._sealed(ref).update(path, delete, dry_run, progress)
+            return download_get.update(self._calls, ref, path, delete, dry_run, self._deadline(), progress)
+
+    def open(self, ref: Ref) -> io.BufferedReader:
+        """A stored file as a seekable binary file object; only the ranges that are read are fetched.
+
+        A name is resolved once: what it means later does not matter to an open file. A `sha256:HEX` is believed to be
+        what the catalog says; `get` and `read` look.
+        """
+        from p2pfs.client.download.remote_file import RemoteFile
+
+        ref = ref_text(ref)
+        if is_link(ref):
+            from p2pfs.client.download import decrypt
+
+            file = self._sealed(ref).open_file()
+            read = partial(decrypt.read, self._calls, file)
+            plain = RemoteFile(file.cid, file.size, lambda offset, length: read(offset, length, self._deadline()))
+            return io.BufferedReader(plain, BUFFER_BYTES)
+        found = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, 0, 0).end
+        raw = RemoteFile(found.cid, found.size, lambda offset, length: self.read(found.cid, offset, length))
+        return io.BufferedReader(raw, BUFFER_BYTES)
+
+    def read(self, ref: Ref, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
+        """The bytes of a file from `offset` on, `length` of them or all, in pieces of at most 1 MiB, verified.
+
+        All of a `sha256:HEX` has that hash, or Corrupt is raised at the end; of a part of it, nobody can know. Nothing
+        is asked before the first piece is. A reader who stops early costs a connection, no more. Raises
+        UsageError for a range that begins before the file, or has less than no bytes.
+        """
+        if offset < 0 or (length is not None and length < 0):
+            raise errors.UsageError(f"offset {offset}, length {length}: both are 0 or more; no length is all the rest")
+        ref = ref_text(ref)
+        if is_link(ref):
+            from p2pfs.client.download import decrypt
+
+            file = self._sealed(ref).file()
+            yield from map(bytes, decrypt.read(self._calls, file, offset, length, self._deadline()))
+            return
+        parts = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, offset, length)
+        sha256 = Sha256.named_by(ref) if not offset and length is None else None
+        sent = 0
+        for part in parts:
+            sent += len(part)
+            if sha256 is not None:
+                sha256.update(part)
+            yield part
+        if sent != parts.end.sent:
+            raise errors.ProtocolError(f"{ref}: the node says that it sent {parts.end.sent} bytes, {sent} came")
+        if sha256 is not None:
+            sha256.check()
+
+    def export_car(
+        self, ref: Ref, file: str | os.PathLike[str] | IO[bytes], *, force: bool = False,
+        progress: OnProgress | None = None,
+    ) -> int:
+        """Write a REF and all below it as a CARv1 to a path or a binary file object; returns the number of blocks.
+
+        A path appears complete or not at all. Raises Refused when it exists (`force` overwrites a file), before
+        anything is transferred.
+        """
+        from p2pfs.client.download import export_car as download_export_car
+
+        return download_export_car.export_car(self._calls, self._held(ref), file, force, self._deadline(), progress)

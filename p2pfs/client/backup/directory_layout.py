@@ -1,0 +1,186 @@
+"""The folder of a backup. It is laid out like a node's data directory, so the same tools read both.
+
+    ledger.jsonl              the newest export
+    ledger-000001.jsonl       earlier ones; a larger number is later
+    ledger-incomplete.jsonl   the last one from a node that could not vouch for having all rows
+    blocks/abc/abc...         a file for each block, named by its hash
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterator
+from typing import IO
+
+from p2pfs import errors
+from p2pfs.client import local_files
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.dagpb import MAX_BLOCK_BYTES
+from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, SHA2_512, code_of, digest_of, matches
+from p2pfs.core.meta import ledger_dump
+
+DUMP, NEW_DUMP, INCOMPLETE, BLOCKS = "ledger.jsonl", "ledger.jsonl.part", "ledger-incomplete.jsonl", "blocks"
+_SUFFIXES = {SHA2_256: "", BLAKE3: ".blake3", SHA2_512: ".sha2-512"}
+_EARLIER = re.compile(r"ledger-([0-9]{6,18})\.jsonl")
+_BLOCK = re.compile(r"[0-9a-f]{64,128}(\.[a-z0-9-]+)?")
+_TEMP = "tmp"
+
+
+def block_name(cid: CID) -> str:
+    """The name of a block's file."""
+    return digest_of(cid.multihash).hex() + _SUFFIXES[code_of(cid.multihash)]
+
+
+class BackupFolder:
+    """Methods raise OSError. Several threads may read and write blocks at once."""
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self.dump = os.path.join(path, DUMP)
+        self.new_dump = os.path.join(path, NEW_DUMP)
+        self.incomplete_dump = os.path.join(path, INCOMPLETE)
+        self._blocks = os.path.join(path, BLOCKS)
+        self._temp = os.path.join(self._blocks, _TEMP)
+
+    @property
+    def has_blocks(self) -> bool:
+        """False for an export of metadata only."""
+        return os.path.isdir(self._blocks)
+
+    @contextlib.contextmanager
+    def writing(self, with_blocks: bool) -> Iterator[int]:
+        """Lock the folder for an export; the descriptor of the new dump. Raises Refused."""
+        os.makedirs(self.path, local_files.PRIVATE, exist_ok=True)
+        self._check_is_backup()
+        if self.has_blocks and not with_blocks:
+            raise errors.Refused(f"{self.path} is a backup with content; export metadata alone into another folder")
+        with self._locked():
+            if with_blocks:
+                shutil.rmtree(self._temp, ignore_errors=True)  # left by an interrupted export
+                os.makedirs(self._blocks, local_files.PRIVATE, exist_ok=True)
+                os.makedirs(self._temp, local_files.PRIVATE, exist_ok=True)
+            _remove(self.new_dump)
+            fd = os.open(self.new_dump, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+            try:
+                yield fd
+            finally:
+                os.close(fd)
+                _remove(self.new_dump)
+                shutil.rmtree(self._temp, ignore_errors=True)
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        path = os.path.join(self.path, "lock")
+        fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            try:
+                local_files.lock(fd, path)
+            except errors.Refused:
+                raise errors.Refused(f"another export is writing to {self.path}") from None
+            yield
+        finally:
+            os.close(fd)
+
+    def _check_is_backup(self) -> None:
+        """Above all it must not be a data directory, whose ledger.jsonl and blocks an export would replace."""
+        ours = (DUMP, NEW_DUMP, INCOMPLETE, BLOCKS, "lock", "lost+found")
+        foreign = [name for name in os.listdir(self.path) if name not in ours and not _EARLIER.fullmatch(name)]
+        try:
+            with open(self.dump, "rb") as file:
+                header = ledger_dump.parse_header(file.readline(ledger_dump.MAX_LINE_BYTES))
+            is_backup = header.get("source") == "export"
+        except (FileNotFoundError, errors.Corrupt):
+            is_backup = not foreign
+        if not is_backup:
+            raise errors.Refused(f"{self.path} is neither empty nor a backup; name a folder of its own")
+
+    # --- dumps ---------------------------------------------------------------------------------------
+
+    def earlier_dumps(self) -> list[tuple[int, str]]:
+        """Number and path of each, oldest first."""
+        found = filter(None, map(_EARLIER.fullmatch, os.listdir(self.path)))
+        return sorted((int(name[1]), os.path.join(self.path, name[0])) for name in found)
+
+    def publish(self, is_complete: bool) -> None:
+        """Give the new dump its name, once its blocks are durable. At every moment there is a ledger.jsonl."""
+        if self.has_blocks:
+            for folder in (*self._block_folders(), self._blocks):
+                local_files.sync_folder(folder)
+        if is_complete and os.path.exists(self.dump):
+            number = max((number for number, _ in self.earlier_dumps()), default=0) + 1
+            earlier = os.path.join(self.path, f"ledger-{number:06}.jsonl")
+            try:
+                os.link(self.dump, earlier)
+            except OSError as error:
+                if error.errno not in local_files.NO_HARD_LINKS:
+                    raise
+                with open(self.dump, "rb") as old, self._new_file(earlier, self.path) as copy:
+                    shutil.copyfileobj(old, copy)
+        local_files.sync_folder(self.path)
+        local_files.publish(self.new_dump, self.dump if is_complete else self.incomplete_dump, force=True)
+
+    # --- blocks --------------------------------------------------------------------------------------
+
+    def _path_of(self, cid: CID) -> str:
+        name = block_name(cid)
+        return os.path.join(self._blocks, name[:3], name)
+
+    def size_of(self, cid: CID) -> int | None:
+        """None if the block is not there."""
+        try:
+            return os.stat(self._path_of(cid)).st_size
+        except FileNotFoundError:
+            return None
+
+    def read(self, cid: CID) -> bytes:
+        """A verified block. Raises NotFound, Corrupt."""
+        try:
+            with open(self._path_of(cid), "rb") as file:
+                data = file.read(MAX_BLOCK_BYTES + 1)
+        except FileNotFoundError:
+            raise errors.NotFound(f"the backup lacks block {cid}") from None
+        if not matches(cid.multihash, data):
+            raise errors.Corrupt(f"{self._path_of(cid)} is damaged")
+        return data
+
+    def write(self, cid: CID, data: bytes | memoryview) -> None:
+        """Raises Corrupt if the bytes are not that block."""
+        if not matches(cid.multihash, data):
+            raise errors.Corrupt(f"the node sent wrong bytes for block {cid}")
+        path = self._path_of(cid)
+        os.makedirs(os.path.dirname(path), local_files.PRIVATE, exist_ok=True)
+        with self._new_file(path, self._temp) as file:
+            file.write(data)
+
+    def block_files(self) -> Iterator[os.DirEntry[str]]:
+        """All of them."""
+        for folder in self._block_folders():
+            with os.scandir(folder) as entries:
+                yield from (entry for entry in entries if _BLOCK.fullmatch(entry.name))
+
+    def _block_folders(self) -> list[str]:
+        return [os.path.join(self._blocks, it) for it in os.listdir(self._blocks) if re.fullmatch("[0-9a-f]{3}", it)]
+
+    @staticmethod
+    @contextlib.contextmanager
+    def _new_file(path: str, temp_folder: str) -> Iterator[IO[bytes]]:
+        """Mode 0600. It gets its name after the sync, so a file that is there is complete."""
+        fd, temp = tempfile.mkstemp(dir=temp_folder)
+        try:
+            with open(fd, "wb") as file:
+                yield file
+                file.flush()
+                os.fsync(fd)
+            os.replace(temp, path)
+        except BaseException:
+            _remove(temp)
+            raise
+
+
+def _remove(path: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)

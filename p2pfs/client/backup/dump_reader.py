@@ -1,0 +1,119 @@
+"""Reads and verifies a ledger dump: an export, or a node's second copy. Memory is bounded, for rows wait on disk."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator
+from typing import IO, Any
+
+from p2pfs import errors
+from p2pfs.core.meta import ledger_dump, restore
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
+
+_AT = "(bucket, key, kind, version) = (?, ?, ?, ?)"
+
+
+@contextlib.contextmanager
+def temporary_database() -> Iterator[sqlite3.Connection]:
+    """A private file that SQLite removes by itself. Raises NoSpace."""
+    try:
+        with contextlib.closing(sqlite3.connect("")) as db:
+            yield db
+    except sqlite3.OperationalError as error:
+        raise errors.NoSpace(f"cannot write a temporary file ({error}); set TMPDIR to a folder with space") from error
+
+
+class Dump:
+    """The rows as of the last checkpoint."""
+
+    def __init__(self, db: sqlite3.Connection, file: IO[bytes]) -> None:
+        """Reads all of the file. Raises Corrupt, Malformed, and Refused for a later version of the format."""
+        self._db = db
+        self._digest = 0
+        self.seq = 0
+        self.header: dict[str, Any] = ledger_dump.parse_header(file.readline(MAX_LINE_BYTES + 1))
+        self.ignored_lines = 0
+        """Behind the last checkpoint of a second copy: the node was writing them."""
+        db.execute(
+            "CREATE TABLE rows (bucket, key, kind, version, seq, value, checksum, "
+            "PRIMARY KEY (bucket, key, kind, version)) WITHOUT ROWID"
+        )
+        self._read(file)
+
+    @property
+    def is_export(self) -> bool:
+        """Otherwise it is a node's second copy, to which the node appends."""
+        return self.header.get("source") == "export"
+
+    def _read(self, file: IO[bytes]) -> None:
+        number, verified = 1, 0
+        for number, (line, is_last) in enumerate(_lines(file), 2):
+            try:
+                found = ledger_dump.parse_line(line)
+                if isinstance(found, DumpCheckpoint):
+                    self._commit(found)
+                    verified = number
+                else:
+                    self._apply(found)
+            except errors.Corrupt as error:
+                if is_last and not line.endswith(b"\n") and not self.is_export:
+                    break
+                hint = f"; its first {verified} lines are a valid, earlier dump" if verified else ""
+                raise errors.Corrupt(f"line {number}: {error}{hint}") from None
+        if not verified or (self.is_export and verified != number):
+            raise errors.Corrupt("it does not end with a checkpoint, so rows may be missing")
+        self._db.rollback()
+        self.ignored_lines = number - verified
+
+    def _commit(self, checkpoint: DumpCheckpoint) -> None:
+        if checkpoint.digest != self._digest & DIGEST_MASK:
+            raise errors.Corrupt("the rows do not add up to the checkpoint, so some are missing")
+        self._db.commit()
+        self.seq = checkpoint.seq
+
+    def _apply(self, row: Row) -> None:
+        place = (row.place.bucket, row.place.key, row.place.kind, row.place.version)
+        for (old,) in self._db.execute(f"SELECT checksum FROM rows WHERE {_AT}", place):  # noqa: S608
+            self._digest -= old
+        if row.value is None:
+            self._db.execute(f"DELETE FROM rows WHERE {_AT}", place)  # noqa: S608
+            return
+        checksum = ledger_dump.row_checksum(row)
+        self._digest += checksum
+        value = row.value.encode("utf-8", "surrogatepass")
+        self._db.execute("INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", (*place, row.seq, value, checksum))
+
+    def rows(self) -> Iterator[Row]:
+        """What an import takes: buckets and access keys, then the versions of each key, newest first."""
+        query = "SELECT kind, bucket, key, version, seq, value FROM rows ORDER BY bucket, key, kind, version"
+        for *place, seq, value in self._db.execute(query):
+            if not restore.is_transient(place[0]):
+                yield Row(RowKey(*place), seq, value.decode("utf-8", "surrogatepass"))
+
+
+def _lines(file: IO[bytes]) -> Iterator[tuple[bytes, bool]]:
+    """Each line, cut behind the limit, and whether it is the last."""
+    line = file.readline(MAX_LINE_BYTES + 1)
+    while line:
+        rest = line
+        while rest and not rest.endswith(b"\n"):
+            rest = file.readline(MAX_LINE_BYTES)
+        following = file.readline(MAX_LINE_BYTES + 1)
+        yield line, not following
+        line = following
+
+
+@contextlib.contextmanager
+def read_dump(path: str) -> Iterator[Dump]:
+    """A dump whose lines and checkpoints are all verified. Raises Corrupt, Malformed, Refused, OSError."""
+    with temporary_database() as db:
+        try:
+            with open(path, "rb") as file:
+                dump = Dump(db, file)
+            for row in dump.rows():
+                restore.parse_value(row)
+        except (errors.Corrupt, errors.Malformed, errors.Refused) as error:
+            raise type(error)(f"{path}: {error}") from None
+        yield dump

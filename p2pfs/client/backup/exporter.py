@@ -1,0 +1,229 @@
+"""Writes a backup: the dump, then the blocks that the folder lacks. The dump gets its name last."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import os
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+
+from p2pfs import errors
+from p2pfs.client.answers import OnProgress, Progress
+from p2pfs.client.backup.directory_layout import BackupFolder, block_name
+from p2pfs.client.backup.dump_reader import Dump, read_dump, temporary_database
+from p2pfs.client.backup.results import Exported, OnRow, RowResult
+from p2pfs.client.local_files import sync_folder
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.branch import Load
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta import restore
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
+from p2pfs.core.meta.ledger import Row
+from p2pfs.core.protocol import block_batch, wire
+
+THREADS = 4
+MAX_PENDING = 16
+"""Requests for blocks that are queued or running."""
+SMALL_AT_ONCE = 64
+UNREADABLE = (errors.NotFound, errors.Corrupt, errors.Malformed)
+
+
+def export(
+    calls: Calls, deadline: Deadline, folder: BackupFolder, *, content: bool, keep: int | None, verify: bool,
+    report: OnRow | None, progress: OnProgress | None,
+) -> Exported:
+    """See `Client.export_buckets`. Raises OSError, too."""
+    with folder.writing(content) as fd:
+        with open(fd, "wb", closefd=False) as file:
+            file.writelines(calls.stream(deadline, "DUMP"))
+        os.fsync(fd)
+        copier = _Copier(calls, deadline, folder, verify, progress)
+        missing = 0
+        with read_dump(folder.new_dump) as dump:
+            kinds = collections.Counter(row.place.kind for row in dump.rows())
+            doubt = dump.header.get("warning") or _why_no_successor(dump, folder)
+            for row, reason in copier.copy(dump) if content else ():
+                missing += 1
+                if report is not None:
+                    report(RowResult(**restore.describe(row), outcome=restore.MISSING, reason=reason, displaced=0))
+        folder.publish(is_complete=not doubt)
+        warnings = [f"the export may be incomplete, and is saved as {folder.incomplete_dump}: {doubt}"] if doubt else []
+        removed = 0, 0
+        if keep is not None and not doubt and folder.earlier_dumps():
+            if missing:
+                warnings.append("earlier exports are all kept, because this one is incomplete")
+            else:
+                removed = _prune(folder, keep, warnings)
+    return Exported(
+        folder.path, kinds[BUCKET], kinds[restore.KEY], kinds[OBJECT], kinds[VERSION], copier.new_blocks,
+        copier.new_bytes, missing, *removed, warnings,
+    )
+
+
+def _why_no_successor(dump: Dump, folder: BackupFolder) -> str:
+    """A timer goes on exporting after a cluster was emptied or set up anew. That must not push the backup out."""
+    try:
+        with read_dump(folder.dump) as previous:
+            before = _buckets_with_content(previous)
+    except (OSError, errors.P2pfsError):  # there is none, or none that is worth keeping
+        return ""
+    if before and not before & _buckets_with_content(dump):
+        return (
+            "none of the buckets that had objects in the previous export has any now; import that export first, or, if "
+            "this is intended, export to a new folder"
+        )
+    return ""
+
+
+def _buckets_with_content(dump: Dump) -> set[tuple[str, int]]:
+    """Their names, and when they were created."""
+    created, filled = {}, set()
+    for row in dump.rows():
+        if row.place.kind == BUCKET:
+            created[row.place.key] = value_of(row).get("at", 0)
+        elif row.place.kind in (OBJECT, VERSION):
+            filled.add(row.place.bucket)
+    return {(name, created.get(name, 0)) for name in filled}
+
+
+def _visits(load: Load, row: Row) -> Iterator[dag.Visit]:
+    root = restore.content_of(row)
+    return iter(()) if root is None else dag.walk(load, root, value_of(row).get("size", 0))
+
+
+class _Copier:
+    """Fetches the blocks that a folder lacks."""
+
+    def __init__(
+        self, calls: Calls, deadline: Deadline, folder: BackupFolder, verify: bool, progress: OnProgress | None
+    ) -> None:
+        self.new_blocks = self.new_bytes = 0
+        self._calls = calls
+        self._deadline = deadline
+        self._folder = folder
+        self._verify = verify
+        self._progress = progress
+        self._pending: collections.deque[tuple[list[CID], Future[list[int]]]] = collections.deque()
+        self._requested: set[CID] = set()
+        self._has_failed = False
+
+    def copy(self, dump: Dump) -> Iterator[tuple[Row, str]]:
+        """The rows whose content is incomplete afterwards, each with the reason."""
+        threads = ThreadPoolExecutor(THREADS, "p2pfs-export")
+        try:
+            for cids in self._wanted(dump):
+                self._pending.append((cids, threads.submit(self._fetch, cids)))
+                self._wait(MAX_PENDING)
+            self._wait(0)
+        finally:
+            threads.shutdown(cancel_futures=True)
+        for row in dump.rows() if self._has_failed else ():
+            try:
+                for visit in _visits(self._folder.read, row):
+                    if not self._has(visit):
+                        self._folder.read(visit.cid)
+            except UNREADABLE as error:
+                yield row, f"its content cannot be read from the cluster ({error})"
+
+    def _wanted(self, dump: Dump) -> Iterator[list[CID]]:
+        """Leaves, as many at a time as one request takes. Branches are fetched on the way."""
+        small: list[CID] = []
+        for row in dump.rows():
+            self._deadline.wait_s()
+            try:
+                for visit in _visits(self._branch, row):
+                    if visit.is_branch or visit.cid in self._requested or self._has(visit):
+                        continue
+                    self._requested.add(visit.cid)
+                    if visit.size > wire.MAX_SMALL:
+                        yield [visit.cid]
+                        continue
+                    small.append(visit.cid)
+                    if len(small) == SMALL_AT_ONCE:
+                        yield small
+                        small = []
+            except UNREADABLE:
+                self._has_failed = True
+        if small:
+            yield small
+
+    def _has(self, visit: dag.Visit) -> bool:
+        if not self._verify:
+            return self._folder.size_of(visit.cid) == visit.size
+        try:
+            self._folder.read(visit.cid)
+        except UNREADABLE:
+            return False
+        return True
+
+    def _branch(self, cid: CID) -> bytes:
+        with contextlib.suppress(*UNREADABLE):
+            return self._folder.read(cid)
+        data = self._block(cid)
+        self._folder.write(cid, data)
+        self._count([len(data)])
+        return data
+
+    def _block(self, cid: CID) -> bytes:
+        with self._calls.pool.connection(self._deadline) as connection:
+            return connection.request("BLOCK", cid)
+
+    def _fetch(self, cids: list[CID]) -> list[int]:
+        """In a thread; the sizes of the blocks that were written."""
+        found: dict[CID, memoryview] = {}
+        if len(cids) > 1:
+            with contextlib.suppress(*UNREADABLE):  # then each is asked for by itself
+                body = self._calls.body(self._deadline, "READS", block_batch.pack_cids(cids))
+                found = dict(block_batch.unpack(memoryview(body)))
+        sizes = []
+        for cid in cids:
+            try:
+                data = found[cid] if cid in found else self._block(cid)
+                self._folder.write(cid, data)
+                sizes.append(len(data))
+            except UNREADABLE:
+                self._has_failed = True
+        return sizes
+
+    def _wait(self, pending: int) -> None:
+        while len(self._pending) > pending:
+            cids, future = self._pending.popleft()
+            self._count(future.result())
+            self._requested.difference_update(cids)
+
+    def _count(self, sizes: list[int]) -> None:
+        self.new_blocks += len(sizes)
+        self.new_bytes += sum(sizes)
+        if self._progress is not None:
+            self._progress(Progress(self.new_bytes, None))
+
+
+def _prune(folder: BackupFolder, keep: int, warnings: list[str]) -> tuple[int, int]:
+    """Remove all but the newest exports, then the blocks that none of these needs; how many exports and bytes."""
+    earlier = [path for _, path in reversed(folder.earlier_dumps())]
+    kept, expired = [folder.dump, *earlier[: keep - 1]], earlier[keep - 1 :]
+    expired += [folder.incomplete_dump] if os.path.exists(folder.incomplete_dump) else []
+    for path in expired:
+        os.unlink(path)
+    if not folder.has_blocks:
+        return len(expired), 0
+    sync_folder(folder.path)  # no dump may come back after a power loss, without its blocks
+    size = 0
+    with temporary_database() as db:
+        db.execute("CREATE TABLE needed (name PRIMARY KEY) WITHOUT ROWID")
+        try:
+            for path in kept:
+                with read_dump(path) as dump:
+                    names = ((block_name(it.cid),) for row in dump.rows() for it in _visits(folder.read, row))
+                    db.executemany("INSERT OR IGNORE INTO needed VALUES (?)", names)
+        except (*UNREADABLE, errors.Refused) as error:
+            warnings.append(f"no blocks are removed, because an earlier export cannot be read completely: {error}")
+            return len(expired), 0
+        for entry in folder.block_files():
+            if not db.execute("SELECT 1 FROM needed WHERE name = ?", (entry.name,)).fetchone():
+                size += entry.stat().st_size
+                os.unlink(entry.path)
+    return len(expired), size

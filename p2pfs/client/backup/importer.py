@@ -1,0 +1,152 @@
+"""Reads a backup into a cluster: rows in batches, and the blocks of those for which the cluster lacks some."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import os
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.client.answers import OnProgress, Progress
+from p2pfs.client.backup.directory_layout import BackupFolder
+from p2pfs.client.backup.dump_reader import read_dump
+from p2pfs.client.backup.results import Merged, OnRow, RowResult
+from p2pfs.client.parsing import parse_line
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.request_stream import RequestStream, outgoing
+from p2pfs.core.ipld import car, dag
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta import restore
+from p2pfs.core.meta.buckets import BUCKET, SCHEME
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.restore import MISSING, Scope
+from p2pfs.core.protocol import wire
+
+BATCH_BYTES = 512 * 1024
+
+
+class Tally:
+    """Counts the outcomes of one run."""
+
+    def __init__(self, report: OnRow | None) -> None:
+        self.history = restore.DISPLACED + os.urandom(4).hex()
+        """For what this run displaces."""
+        self._counts: collections.Counter[str] = collections.Counter()
+        self._report = report
+
+    def add(self, result: RowResult) -> None:
+        """Raises ProtocolError for an unknown outcome."""
+        if result.outcome not in restore.OUTCOMES:
+            raise errors.ProtocolError(f"the node reports the unknown outcome {result.outcome[:40]!r}")
+        self._counts.update({result.outcome: 1, "displaced": result.displaced})
+        if self._report is not None:
+            self._report(result)
+
+    def total(self, ignored_lines: int = 0) -> Merged:
+        """So far."""
+        history = self.history if self._counts["displaced"] else ""
+        return Merged(**self._counts, displaced_history=history, ignored_lines=ignored_lines)
+
+
+class Importer:
+    """One import. See `Client.import_buckets`."""
+
+    def __init__(
+        self, calls: Calls, deadline: Deadline, path: str, report: OnRow | None, progress: OnProgress | None
+    ) -> None:
+        is_folder = os.path.isdir(path)
+        self._folder = BackupFolder(path if is_folder else os.path.dirname(path))
+        self._path = self._folder.dump if is_folder else path
+        self._calls = calls
+        self._deadline = deadline
+        self._progress = progress
+        self._tally = Tally(report)
+        self._sent_bytes = 0
+
+    def run(self, scope: Scope, force: bool) -> Merged:
+        """Raises OSError, too."""
+        with read_dump(self._path) as dump:
+            if scope.bucket:
+                bucket = [row for row in dump.rows() if row.place == RowKey(BUCKET, "", scope.bucket)]
+                if not bucket:
+                    raise errors.NotFound(f"{self._path} has no bucket {SCHEME}{scope.bucket}")
+                if scope.prefix:  # the objects need a bucket, but its settings are not what was asked for
+                    self._import(bucket, force=False)
+            for rows in _batches(row for row in dump.rows() if scope.includes(row.place)):
+                self._import(rows, force)
+            return self._tally.total(dump.ignored_lines)
+
+    def _import(self, rows: list[Row], force: bool) -> None:
+        has_blocks = self._folder.has_blocks
+        incomplete = []
+        for row, result in zip(rows, self._load(rows, force, is_partial=not has_blocks), strict=True):
+            if result.outcome == MISSING and has_blocks:
+                incomplete.append(row)
+            else:
+                self._tally.add(result)
+        if incomplete:
+            self._send_blocks(root for root in dict.fromkeys(map(restore.content_of, incomplete)) if root)
+            for result in self._load(incomplete, force, is_partial=True):
+                self._tally.add(result)
+
+    def _load(self, rows: list[Row], force: bool, is_partial: bool) -> list[RowResult]:
+        request = {
+            "rows": [row.to_wire() for row in rows], "force": force, "partial": is_partial,
+            "displaced": self._tally.history,
+        }
+        answer = self._calls.stream(self._deadline, "LOAD", body=wire.dump_json(request)).end
+        results = parse_line(_Loaded, answer).rows
+        if len(results) != len(rows):
+            raise errors.ProtocolError(f"the node reports {len(results)} outcomes for {len(rows)} rows")
+        return results
+
+    def _send_blocks(self, roots: Iterable[CID]) -> None:
+        """As a CAR without roots, which pins nothing. What the backup lacks, the cluster may have; LOAD will tell."""
+        with outgoing(self._calls, "IMPORT", {}, self._deadline, None) as out:
+            out.gather("PART", body=car.header([]))
+            for root in roots:
+                with contextlib.suppress(_Unreadable, errors.Malformed):
+                    for visit in dag.walk(self._read, root):
+                        out.stay()
+                        with contextlib.suppress(_Unreadable):
+                            self._send(out, visit.cid, self._read(visit.cid))
+            out.record("END")
+            out.end()
+
+    def _read(self, cid: CID) -> bytes:
+        try:
+            return self._folder.read(cid)
+        except (errors.NotFound, errors.Corrupt):
+            raise _Unreadable from None
+
+    def _send(self, out: RequestStream, cid: CID, data: bytes) -> None:
+        frame = car.frame(cid, data) + data
+        for start in range(0, len(frame), wire.MAX_PART):
+            out.gather("PART", body=frame[start : start + wire.MAX_PART])
+        self._sent_bytes += len(data)
+        if self._progress is not None:
+            self._progress(Progress(self._sent_bytes, None))
+
+
+class _Unreadable(Exception):
+    """A block of the backup is missing or damaged; not to be confused with an error that the node answers."""
+
+
+class _Loaded(NamedTuple):
+    rows: list[RowResult]
+
+
+def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    batch: list[Row] = []
+    size = 0
+    for row in rows:
+        batch.append(row)
+        size += len(wire.dump_json(row.to_wire()))
+        if size >= BATCH_BYTES or len(batch) == restore.MAX_LOAD_ROWS:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch

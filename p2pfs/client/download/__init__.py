@@ -1,0 +1,1 @@
+"""Verifies, optionally decrypts, and writes what the node sends."""

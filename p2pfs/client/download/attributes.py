@@ -1,0 +1,69 @@
+"""Modes and times that were stored with --preserve, set on what is made of them here."""
+
+from __future__ import annotations
+
+import os
+import stat
+import time
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from p2pfs import errors
+
+PERMISSIONS = 0o777
+"""As tar does for users: set-user-id, set-group-id and sticky would make a stranger's file a program of ours."""
+MAX_SECONDS = 1 << 62
+"""What the system takes; a file system keeps the nearest time that it has."""
+
+
+class Preserved(NamedTuple):
+    """What a row of LIST or STAT says, or the index of an encrypted directory; None where nothing was stored."""
+
+    mode: int | None = None
+    mtime: tuple[int, int] | None = None
+    """Seconds and nanoseconds."""
+
+    def set_on(self, fd: int) -> None:
+        """Give them to an open file or directory; the umask has no say. Durable with its next sync."""
+        if self.mode is not None:
+            os.fchmod(fd, self.mode & PERMISSIONS)
+        if self.mtime is not None:
+            os.utime(fd, ns=self.times)
+
+    def set_on_link(self, name: bytes, folder: int | None) -> None:
+        """Give a symbolic link its time; it has no mode."""
+        if self.mtime is not None:
+            os.utime(name, ns=self.times, dir_fd=folder, follow_symlinks=False)
+
+    def is_on(self, found: os.stat_result) -> bool:
+        """Has what is there these already?"""
+        return (self.mode is None or stat.S_IMODE(found.st_mode) == self.mode & PERMISSIONS) and (
+            self.mtime is None or found.st_mtime_ns == self.times[1]
+        )
+
+    @property
+    def times(self) -> tuple[int, int]:
+        """When it was read, which is now, and changed, as `os.utime` wants them."""
+        assert self.mtime is not None
+        return time.time_ns(), self.mtime[0] * 10**9 + self.mtime[1]
+
+
+NOTHING = Preserved()
+
+
+def preserved(row: object) -> Preserved:
+    """Of a JSON object, or of anything with such fields. Raises Malformed."""
+    mode, mtime = (
+        row.get(name) if isinstance(row, Mapping) else getattr(row, name, None) for name in ("mode", "mtime")
+    )
+    if mode is None and mtime is None:
+        return NOTHING
+    if mode is not None and (type(mode) is not int or mode < 0):
+        raise errors.Malformed(f"{str(mode)[:40]!r} is no mode of a file")
+    if mtime is not None:
+        if not isinstance(mtime, (list, tuple)) or [type(part) for part in mtime] != [int, int]:
+            raise errors.Malformed(f"{str(mtime)[:40]!r} is no time: seconds and nanoseconds are wanted")
+        if abs(mtime[0]) > MAX_SECONDS or not 0 <= mtime[1] < 10**9:
+            raise errors.Malformed(f"{str(mtime)[:40]!r} is a time that no file can have")
+        mtime = (mtime[0], mtime[1])
+    return Preserved(mode, mtime)

@@ -1,0 +1,138 @@
+"""Directories as the last `get` or update of a folder saw them: only what changed since is asked for, and read, again.
+
+It matters where each question takes a while, and for directories of many thousands of names, which are as many blocks.
+"""
+
+from __future__ import annotations
+
+import struct
+from array import array
+from collections.abc import Callable, Container, Iterator
+from itertools import accumulate, pairwise
+
+import xxhash
+
+from p2pfs.client.download import cache_dir
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.branch import Load
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.dagpb import PBLink
+from p2pfs.core.ipld.multihash import Multihash, matches
+
+MAX_BYTES = 64 * 1024 * 1024
+"""In memory, and in the user's cache: directories of about half a million names."""
+_HEAD = b"p2pfs known directories 1\n"
+_CHECK_BYTES = 16
+_SIZES = struct.Struct("<HII")
+_COUNT = struct.Struct("<I")
+
+_Shard = tuple[bytes, bytes]
+"""The entries below it, and the blocks that they were read from."""
+
+
+class DirectoryCache:
+    """Gives blocks as a Load does. Of shards of large directories it knows the entries, too."""
+
+    def __init__(self, load: Callable[[CID, Container[Multihash]], bytes], folder: str) -> None:
+        """`load` gives a verified block that is not remembered, and hears which are."""
+        self._load = load
+        self._path = cache_dir.path_for(folder, "directories")
+        self._blocks: dict[bytes, bytes] = {}
+        self._shards: dict[bytes, _Shard] = {}
+        self._are_unpacked = False
+        """The blocks of shards are among the others: only where something changed they are of use."""
+        self._bytes = 0
+        for name, entries, blocks in _rows(_checked(cache_dir.read(self._path, 2 * MAX_BYTES))):
+            if entries:
+                self._shards[name] = entries, blocks
+            else:
+                self._blocks[name] = blocks
+        self._was = self._blocks.keys() | self._shards.keys()
+        self._seen: dict[bytes, bytes] = {}
+        self._seen_shards: dict[bytes, _Shard] = {}
+
+    def __call__(self, cid: CID) -> bytes:
+        """A block above the leaves."""
+        name = cid.multihash
+        block = self._seen.get(name) or self._find(cid)
+        if name not in self._seen and self._has_room(len(block)):
+            self._seen[name] = block
+        return block
+
+    def entries(self, cid: CID) -> Iterator[PBLink]:
+        """What a directory holds, as `dag.entry_links` has it."""
+        return dag.entry_links(self, cid, self._below)
+
+    def _below(self, shard: CID, read: Callable[[Load], Iterator[PBLink]]) -> list[PBLink]:
+        name = shard.multihash
+        if known := self._shards.get(name):
+            self._seen_shards[name] = known
+            return _unpack(known[0])
+        blocks: dict[bytes, bytes] = {}
+
+        def load(cid: CID) -> bytes:
+            return blocks.setdefault(cid.multihash, self._find(cid))
+
+        entries = list(read(load))
+        made = _pack(entries), b"".join(_row(name, b"", block) for name, block in blocks.items())
+        if self._has_room(len(made[0]) + len(made[1])):
+            self._seen_shards[name] = made
+        return entries
+
+    def _find(self, cid: CID) -> bytes:
+        block = self._blocks.get(cid.multihash)
+        if block is None and not self._are_unpacked:
+            self._are_unpacked = True
+            for _, blocks in self._shards.values():
+                self._blocks.update((name, block) for name, _, block in _rows(blocks))
+            block = self._blocks.get(cid.multihash)
+        return block if block is not None and matches(cid.multihash, block) else self._load(cid, self._blocks)
+
+    def _has_room(self, more: int) -> bool:
+        self._bytes += more
+        return self._bytes <= MAX_BYTES
+
+    def save(self) -> None:
+        """Remember what was seen this time."""
+        if self._seen.keys() | self._seen_shards.keys() == self._was:
+            return cache_dir.write(self._path, None)
+        rows = [_row(name, b"", block) for name, block in self._seen.items()]
+        data = b"".join(rows + [_row(name, *shard) for name, shard in self._seen_shards.items()])
+        return cache_dir.write(self._path, _HEAD + xxhash.xxh3_128_digest(data) + data)
+
+
+def _checked(data: bytes) -> bytes:
+    """What is in a file, if it is whole: entries cannot be verified once they have left their blocks."""
+    start = len(_HEAD) + _CHECK_BYTES
+    is_whole = data.startswith(_HEAD) and xxhash.xxh3_128_digest(data[start:]) == data[len(_HEAD) : start]
+    return data[start:] if is_whole else b""
+
+
+def _row(name: bytes, entries: bytes, blocks: bytes) -> bytes:
+    return _SIZES.pack(len(name), len(entries), len(blocks)) + name + entries + blocks
+
+
+def _rows(data: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
+    at = 0
+    while at < len(data):
+        ends = [*accumulate(_SIZES.unpack_from(data, at), initial=at + _SIZES.size)]
+        yield data[ends[0] : ends[1]], data[ends[1] : ends[2]], data[ends[2] : ends[3]]
+        at = ends[3]
+
+
+def _pack(entries: list[PBLink]) -> bytes:
+    """Column by column, since a directory of 100,000 names is read in one go."""
+    hashes, names, sizes = zip(*entries, strict=True) if entries else ((), (), ())
+    lengths = array("I", [len(it) for it in (*hashes, *names)])
+    return b"".join((_COUNT.pack(len(entries)), array("Q", sizes).tobytes(), lengths.tobytes(), *hashes, *names))
+
+
+def _unpack(data: bytes) -> list[PBLink]:
+    count, = _COUNT.unpack_from(data)
+    sizes, lengths = array("Q"), array("I")
+    start = _COUNT.size + count * sizes.itemsize
+    sizes.frombytes(data[_COUNT.size : start])
+    end = start + 2 * count * lengths.itemsize
+    lengths.frombytes(data[start:end])
+    texts = [data[a:b] for a, b in pairwise(accumulate(lengths, initial=end))]
+    return list(zip(texts[:count], texts[count:], sizes, strict=True))

@@ -1,0 +1,315 @@
+"""`get` of a directory: listed by one thread, its files fetched by a few, all renamed into place at the end.
+
+The part folder is ours alone (mode 0700), so nobody else puts anything in the way while it fills; what the directory's
+own author may have put in the way is refused by TreeWriter.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import queue
+import tempfile
+import threading
+from collections.abc import Callable, Iterable, Iterator
+
+from p2pfs import errors
+from p2pfs.client import local_files
+from p2pfs.client.answers import Entry, OnProgress, Progress, Stat
+from p2pfs.client.download.attributes import NOTHING, Preserved, preserved
+from p2pfs.client.download.dir_blocks import DirectoryBlocks
+from p2pfs.client.download.dir_cache import DirectoryCache
+from p2pfs.client.download.file_jobs import Batch, Job, Tree, close, fill
+from p2pfs.client.download.file_writer import fetch_into, link_text, read_into
+from p2pfs.client.download.hash_cache import UNTOLD, HashCache, tag_of
+from p2pfs.client.download.staging_dir import TREE, part_folder
+from p2pfs.client.download.tree_writer import TreeWriter
+from p2pfs.client.parsing import parse
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.pool import Branch
+from p2pfs.core.ipld import branch
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.dagpb import PBLink
+from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
+from p2pfs.core.protocol import block_batch, wire
+
+AT_ONCE = 4
+"""Files fetched at the same time, each over a connection of its own."""
+WAITING = 4
+"""Batches of open files that wait for their turn, at most."""
+BATCH = 64
+"""Small files that are asked for together: so many are open at once."""
+SPOOL_BYTES = 256 * 1024
+"""A listing up to this size is kept in memory, a longer one in a file; there is one for each level of folders."""
+
+
+def get_directory(
+    calls: Calls, found: Stat, target: str, deadline: Deadline, progress: OnProgress | None,
+    kept: Preserved = NOTHING,
+) -> int:
+    """Fetch a directory with all below it; how many files and links. What is there of an earlier try is kept."""
+    return FolderGet(calls, deadline, progress, found.bytes).put(found.cid, target, str(found.cid), kept)
+
+
+class FolderGet:
+    """One directory on its way: the caller's thread lists and makes, a few others fetch."""
+
+    def __init__(self, calls: Calls, deadline: Deadline, progress: OnProgress | None, about_bytes: int | None) -> None:
+        self._calls = calls
+        self._branch = Branch(calls.pool)
+        self._fetching = Calls(self._branch)
+        """What the threads ask by: it ends with the get."""
+        self._deadline = deadline
+        self._progress = progress
+        self._about_bytes = about_bytes
+        self._jobs: queue.Queue[Batch | None] = queue.Queue(WAITING)
+        self._small: Batch = []
+        """Small files that wait for more of their kind."""
+        self._small_bytes = 0
+        self._guard = threading.Lock()
+        self._done_bytes = 0
+        self._error: BaseException | None = None
+        self._target = ""
+        self._told = b""
+        """Marks files of which nobody said whether they have a mode and time."""
+
+    def put(self, root: CID, target: str, part_key: str, kept: Preserved = NOTHING) -> int:
+        """Give the directory its name, once all of it is there; `part_key` tells its part from others'.
+
+        Returns how many files and symbolic links are in it.
+        """
+        self._target = target
+        part = local_files.part_path(target, part_key)
+        with part_folder(part):
+            # Another get may have had the part until now.
+            local_files.check_target(target, "directory", force=False)
+            local_files.check_room(part, target, self._about_bytes or 0)
+            tree = os.path.join(part, TREE)
+            self._known = HashCache(target)
+            self._load = DirectoryCache(DirectoryBlocks(self._fetching, self._deadline), target)
+            with TreeWriter(tree, 0o777 if kept.mode is None else local_files.PRIVATE) as writer:
+                def make() -> None:
+                    self.make(writer, root)
+                    writer.check()
+
+                self.run(make)
+                self._known.save(writer.clock_ns())
+                local_files.publish(tree, target, force=False)
+                # Not before: what nobody may write to cannot be moved.
+                writer.finish(kept)
+                self._load.save()
+                return writer.files
+
+    def run(self, make: Callable[[], None]) -> None:
+        """List, and have all files that it wants fetched, durably. Raises the first error that anything met."""
+        threads = [threading.Thread(target=self._work, name=f"get-{i}", daemon=True) for i in range(AT_ONCE)]
+        for thread in threads:
+            thread.start()
+        try:
+            make()
+            self._put_small()
+            for _ in threads:
+                self._put(None)
+            for thread in threads:
+                while thread.is_alive():
+                    thread.join(0.1)
+                    self._check()
+            self._check()
+        except BaseException as error:
+            self._error = self._error or error
+            self._abandon()
+            # None is left behind: what it writes or empties later may have got its name by the next try.
+            for thread in threads:
+                thread.join()
+            raise
+
+    def _check(self) -> None:
+        self._deadline.wait_s()
+        if self._error is not None:
+            raise self._error
+
+    # --- listing -------------------------------------------------------------------------------------
+
+    def make(self, writer: Tree, cid: CID) -> None:
+        """Make what a directory holds, and put its files into the queue."""
+        try:
+            block = self._load(cid)
+        except errors.UnknownVerb:
+            self._told = UNTOLD
+            self._make_listed(writer, cid)
+            return
+        self.make_from(writer, cid, *branch.parse(cid, block))
+
+    def make_from(self, writer: Tree, cid: CID, links: list[PBLink], node: UnixFs) -> None:
+        """By blocks, which are verified here, and of which none that is remembered is asked for."""
+        is_whole = node.type == TYPE_DIRECTORY  # a large one is in shards
+        for hash, name, tsize in self.unknown(links if is_whole else self._load.entries(cid)):
+            child = branch.child(cid, hash)
+            if branch.is_plain(child):
+                # A link need not say how long a leaf is, and 0 is what it says then.
+                self._want_file(writer, name, Job(-1, child, tsize or None))
+                continue
+            below, node = branch.parse(child, self._load(child))
+            kind, kept = branch.kind(child, node), Preserved(node.mode, node.mtime)
+            if kind == "directory":
+                writer.enter(name, kept)
+                self.make_from(writer, child, below, node)
+                writer.leave()
+            elif kind == "symlink":
+                writer.symlink(name, node.data, kept)
+            else:
+                self._want_file(writer, name, Job(-1, child, branch.file_size(child, below, node), kept=kept))
+        writer.sync()
+
+    def _want_file(self, writer: Tree, name: bytes, job: Job) -> None:
+        if not self.is_there(name, job):
+            self.place(writer, name, job)
+
+    def unknown(self, links: Iterable[PBLink]) -> Iterable[PBLink]:
+        """What has to be looked at."""
+        return links
+
+    def is_there(self, name: bytes, job: Job) -> bool:
+        """Need nothing be done about a file?"""
+        return False
+
+    def _make_listed(self, writer: Tree, cid: CID) -> None:
+        """For an older node, which gives no blocks."""
+        for entry, kept in self._entries(cid):
+            name = os.fsencode(entry.name)
+            if entry.type == "directory":
+                writer.enter(name, kept)
+                self._make_listed(writer, entry.cid)
+                writer.leave()
+            elif entry.type == "symlink":
+                found = parse(Stat, self._calls.object(self._deadline, "STAT", str(entry.cid)))
+                writer.symlink(name, os.fsencode(link_text(found)), kept)
+            else:
+                self.place(writer, name, Job(-1, entry.cid, entry.size, kept=kept))
+        writer.sync()
+
+    def place(self, writer: Tree, name: bytes, job: Job) -> None:
+        """Make a file, and have it filled."""
+        assert isinstance(writer, TreeWriter)
+        self.want(job._replace(fd=writer.open_file(name, 0o666 if job.kept.mode is None else 0o600)))
+
+    def _entries(self, cid: CID) -> Iterator[tuple[Entry, Preserved]]:
+        # The listing is taken at once: the node would not wait while the files of a long one are fetched.
+        with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as listing:
+            for part in self._calls.stream(self._deadline, "LIST", str(cid)):
+                listing.write(part)
+            listing.seek(0)
+            for line in listing:
+                row = wire.parse_json(line, dict)
+                yield parse(Entry, row), preserved(row)
+
+    def want(self, job: Job) -> None:
+        """Put a file into the queue."""
+        if not job.is_small:
+            self._put([job])
+            return
+        self._small.append(job)
+        self._small_bytes += job.size or 0
+        if len(self._small) >= BATCH or self._small_bytes > block_batch.BYTES - wire.MAX_SMALL:
+            self._put_small()
+
+    def _put_small(self) -> None:
+        if self._small:
+            batch, self._small, self._small_bytes = self._small, [], 0
+            self._put(batch)
+
+    def _put(self, batch: Batch | None) -> None:
+        try:
+            while True:
+                self._check()
+                with contextlib.suppress(queue.Full):
+                    return self._jobs.put(batch, timeout=1.0)
+        except BaseException:
+            close(batch or [])
+            raise
+
+    def tag(self, job: Job) -> bytes:
+        """What a file is known by that has this content, and this mode and time."""
+        if job.row is None:
+            is_sure = job.cid.codec == RAW or job.kept != NOTHING
+            return tag_of(job.cid, b"" if is_sure else self._told)
+        return tag_of(job.cid, job.row.key + (b"" if job.kept == NOTHING else repr(job.kept).encode()))
+
+    # --- fetching ------------------------------------------------------------------------------------
+
+    def _abandon(self) -> None:
+        """Forget what waits, and wake whoever waits for more, or for the node."""
+        close(self._small)
+        with contextlib.suppress(queue.Empty):
+            while True:
+                close(self._jobs.get_nowait() or [])
+        for _ in range(AT_ONCE):
+            self._jobs.put_nowait(None)
+        self._branch.cut()
+
+    def _work(self) -> None:
+        while self._error is None:
+            try:
+                batch = self._jobs.get()
+                if batch is None:
+                    return
+                try:
+                    with local_files.local_errors(target=self._target):
+                        self._fetch(batch)
+                finally:
+                    close(batch)
+            except BaseException as error:  # noqa: BLE001 - raised again in the caller's thread
+                self._error = self._error or error
+
+    def _fetch(self, batch: Batch) -> None:
+        found = self._ask_small(batch) if batch[0].is_small else {}
+        for job in batch:
+            if (data := found.get(job.cid)) is not None:
+                fill(job.fd, self.content(job, data))
+                self._advance(len(data))
+            else:
+                self.fetch_one(job)
+        for job in batch:
+            job.kept.set_on(job.fd)
+            os.fsync(job.fd)
+            self._known.add(os.fstat(job.fd), self.tag(job))
+
+    def _ask_small(self, batch: Batch) -> dict[CID, memoryview]:
+        """The bytes of small files; the node leaves out what is not as small as the directory says, or hard to find."""
+        body = block_batch.pack_cids(dict.fromkeys(job.cid for job in batch))
+        return dict(block_batch.unpack(memoryview(self._fetching.body(self._deadline, "READS", body))))
+
+    def content(self, job: Job, data: memoryview) -> memoryview:
+        """What a small file holds when this came for it."""
+        return data
+
+    def fetch_one(self, job: Job) -> None:
+        """A file that did not come with others."""
+        advanced = self.advance_by_steps()
+        if self._fetching.pool.is_local:
+            fetch_into(self._fetching, job.fd, job.cid, self._target, self._deadline, advanced)
+        else:
+            read_into(self._fetching, job.fd, job.cid, job.size, self._deadline, advanced)
+        advanced(Progress(os.fstat(job.fd).st_size, None))
+
+    def advance_by_steps(self) -> OnProgress:
+        """What is to be told how far one file is. It raises Interrupted once another one failed."""
+        last = 0
+
+        def advanced(progress: Progress) -> None:
+            nonlocal last
+            if self._error is not None:
+                raise errors.Interrupted("another file of the directory failed")
+            self._advance(progress.bytes - last)
+            last = progress.bytes
+
+        return advanced
+
+    def _advance(self, count: int) -> None:
+        with self._guard:
+            self._done_bytes += count
+            if self._progress is not None:
+                # Equal blocks count once in what STAT says, but are written each time.
+                size = None if self._about_bytes is None else max(self._about_bytes, self._done_bytes)
+                self._progress(Progress(self._done_bytes, size))

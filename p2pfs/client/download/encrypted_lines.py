@@ -1,0 +1,93 @@
+"""Lines beside the files of an encrypted directory: sealed as they come, and read at once."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import IO
+
+from p2pfs import errors
+from p2pfs.client.answers import Entry
+from p2pfs.client.download import decrypt
+from p2pfs.client.download.attributes import NOTHING, Preserved
+from p2pfs.client.download.decrypt import SealedFile
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core.ipld.cid import CID
+from p2pfs.crypt import attributes, segments
+from p2pfs.crypt.index import Row
+from p2pfs.crypt.segments import Cipher, Segment
+
+
+class LinesWriter:
+    """Seals lines as they come, so that nothing plain is ever in the temporary file."""
+
+    def __init__(self, cipher: Cipher, file: IO[bytes], head: bytes) -> None:
+        self._cipher = cipher
+        self._file = file
+        self._number = 0
+        self._start = 0
+        self._lines = bytearray(head)
+        self._out = memoryview(bytearray(segments.SEGMENT_BYTES))
+
+    def add_line(self, line: bytes) -> None:
+        """The next one."""
+        self._lines += line
+        # Not when it is just full: something has to be left for the last segment.
+        while len(self._lines) > segments.capacity(self._number):
+            self._seal(segments.capacity(self._number), is_last=False)
+
+    def close(self) -> None:
+        """The last segment."""
+        self._seal(len(self._lines), is_last=True)
+
+    def sealed(self) -> Iterator[bytes]:
+        """All of it, once it is closed."""
+        self._file.seek(0)
+        return iter(partial(self._file.read, segments.SEGMENT_BYTES), b"")
+
+    def _seal(self, length: int, is_last: bool) -> None:
+        segment = Segment(self._number, self._start, length, is_last)
+        self._file.write(self._cipher.seal(segment, bytes(self._lines[:length]), self._out))
+        del self._lines[:length]
+        self._number += 1
+        self._start += length
+
+
+def read_attributes(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> attributes.Kept | None:
+    """Modes and times of all that is in an encrypted directory, by the root's key; None: it was stored without.
+
+    With rows that `decrypt.read_index` gives: `for row, kept in found.beside(rows)`. The directory's own are
+    `found[0]`. Raises Corrupt, Malformed, and NotFound when they were stored and no node has them.
+    """
+    file = _find_attributes(calls, root, key, deadline)
+    return None if file is None else attributes.Kept(decrypt.read(calls, file, 0, None, deadline))
+
+
+def read_own(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Preserved:
+    """Those of the directory itself, which are the first. Raises as `read_attributes`."""
+    file = _find_attributes(calls, root, key, deadline)
+    if file is None:
+        return NOTHING
+    begin = b"".join(decrypt.read(calls, file, 0, 2 * attributes.MAX_LINE_BYTES, deadline))
+    return Preserved(*attributes.Kept(begin.splitlines(keepends=True)[:2])[0])
+
+
+def read_rows(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterator[Row]:
+    """As `decrypt.read_index`, with modes and times where they were stored."""
+    rows = decrypt.read_index(calls, root, key, deadline)
+    found = read_attributes(calls, root, key, deadline)
+    if found is None:
+        yield from rows
+    else:
+        for row, kept in found.beside(rows):
+            yield row if kept is None else row._replace(mode=kept.mode, mtime=kept.mtime)
+
+
+def _find_attributes(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> SealedFile | None:
+    try:
+        return decrypt.find_file(calls, f"{root}/{attributes.NAME}", attributes.key_of(key), deadline)
+    except errors.NotFound:
+        if any(entry.name == attributes.NAME for entry in calls.rows(deadline, Entry, "LIST", str(root))):
+            raise
+        return None

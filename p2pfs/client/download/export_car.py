@@ -1,0 +1,60 @@
+"""EXPORT from the client's side: a CAR into a file."""
+
+from __future__ import annotations
+
+import io
+import os
+from typing import IO
+
+from p2pfs import errors
+from p2pfs.client import local_files
+from p2pfs.client.answers import ExportEnd, OnProgress, Progress
+from p2pfs.client.download import special_files
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+
+
+def export_car(
+    calls: Calls, ref: str, file: str | os.PathLike[str] | IO[bytes], force: bool, deadline: Deadline,
+    progress: OnProgress | None,
+) -> int:
+    """Write a CARv1 to a path or a binary file object; the number of blocks."""
+    if not isinstance(file, (str, os.PathLike)):
+        return _write(calls, ref, file, deadline, progress)
+    target = local_files.local_path(file)
+    if not target:
+        raise errors.UsageError("an empty path to put it; - is standard output")
+    if special_files.is_special(target):
+        with special_files.opened(target, force, deadline) as opened:
+            return _write(calls, ref, opened, deadline, progress)
+    if os.path.isdir(target):
+        raise errors.Refused(f"{target} is a folder; name a file")
+    part = local_files.part_path(target, "car")
+    with local_files.local_errors():
+        local_files.check_target(target, "file", force)
+    with local_files.local_errors(target=target), local_files.part_file(part) as fd:
+        os.ftruncate(fd, 0)
+        try:
+            with open(fd, "wb", closefd=False) as car:
+                blocks = _write(calls, ref, car, deadline, progress)
+            os.fsync(fd)
+        except BaseException:
+            # There is no way to go on with half a CAR.
+            os.ftruncate(fd, 0)
+            raise
+        local_files.publish(part, target, force)
+    return blocks
+
+
+def _write(calls: Calls, ref: str, file: IO[bytes], deadline: Deadline, progress: OnProgress | None) -> int:
+    if isinstance(file, io.TextIOBase):
+        raise errors.UsageError("a CAR is written to a binary file, and this is one for text")
+    parts = calls.parts(deadline, ExportEnd, "EXPORT", ref)
+    done = 0
+    for part in parts:
+        special_files.write_all(file, [part])
+        done += len(part)
+        if progress is not None:
+            progress(Progress(done, None))
+    file.flush()
+    return parts.end.blocks

@@ -1,0 +1,1 @@
+"""Reads local files, optionally encrypts them, and sends them to the node."""

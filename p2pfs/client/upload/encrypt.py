@@ -1,0 +1,259 @@
+"""STORE of something that the client encrypts: a file, a stream, or a directory. Nothing plain leaves this process."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import IO, Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.client.answers import OnProgress
+from p2pfs.client.download.encrypted_lines import LinesWriter
+from p2pfs.client.local_files import local_path
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.request_stream import RequestStream, outgoing
+from p2pfs.client.secrets import Secrets
+from p2pfs.client.thread_map import Job, in_order
+from p2pfs.client.upload import send as upload_send
+from p2pfs.client.upload.encrypt_file import SPOOL_BYTES, FileEncryptor, new_header
+from p2pfs.client.upload.live_files import InLine, missing, refuse_nothing, steadily
+from p2pfs.client.upload.receipts import Stored, receipt
+from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.directory import show
+from p2pfs.crypt import attributes, index, keys, segments
+from p2pfs.crypt.index import Row
+from p2pfs.crypt.links import Link
+from p2pfs.crypt.segments import KEY_BYTES, Cipher, Segment
+from p2pfs.tree import Attributes, Event, Unread, attributes_of, hides_bytes, open_file, reading, scan
+
+CHUNKER = "fixed-1MiB"
+"""A segment is a leaf then, whatever the cluster's setting is."""
+ROOT = b"-"
+"""The name that a root has on the wire."""
+
+
+class Root(NamedTuple):
+    """The key of what is stored, and what its link says of it."""
+
+    key: bytes
+    kind: str = "link"
+    salt: bytes = b""
+    log_n: int = 0
+
+    def link(self, cid: CID) -> Link:
+        """The link, once the CID is known."""
+        return Link(cid, (), self.kind, self.key if self.kind == "link" else self.salt, self.log_n)
+
+
+def new_root(secrets: Secrets, kind: str) -> Root:
+    """A key that nothing else has."""
+    if kind in ("link", "convergent"):
+        return Root(os.urandom(KEY_BYTES))
+    salt, log_n = os.urandom(keys.ROOT_SALT_BYTES), keys.SCRYPT_LOG_N if kind == "passphrase" else 0
+    # Any CID does: the key is known before the content's name is.
+    return Root(secrets.root_key(Link(CID(RAW, b""), (), kind, salt, log_n)), kind, salt, log_n)
+
+
+def store(
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], secrets: Secrets, kind: str,
+    deadline: Deadline, progress: OnProgress | None, choice: FileSelection,
+) -> Stored:
+    """STORE of a path or an open file. Without a name given there is none: it would tell nodes what it is."""
+    root = new_root(secrets, kind)
+    secret = secrets.key_file() if kind == "convergent" else None
+    options = {**options, "name": options["name"] or "", "chunker": options["chunker"] or CHUNKER}
+    if not isinstance(source, (str, os.PathLike)):
+        with outgoing(calls, "STORE", options, deadline, progress) as out:
+            return _stored(out, Sealer(out, secret, choice).open_file(source, root), choice)
+    path = local_path(source)
+    events = scan(path, choice)
+    first = next(events)
+    size = upload_send.size_below(path, choice) if progress is not None else None
+    if first.kind == "file":
+        choice.keeps_attributes = False  # nothing is beside it where nodes would not see them
+    with outgoing(calls, "STORE", options, deadline, progress) as out:
+        out.size = size
+        sealer = Sealer(out, secret, choice)
+        sent = sealer.path(first.path, root) if first.kind == "file" else sealer.tree(first, events, root)
+        return _stored(out, sent, choice)
+
+
+def _stored(out: RequestStream, sent: tuple[Root, int], choice: FileSelection) -> Stored:
+    stored = receipt(out.end(), choice)
+    root, size = sent
+    return stored._replace(size=size, sha256=None, link=str(root.link(stored.cid)))
+
+
+class Sealer:
+    """Seals what one store sends. With `secret`, each file's key is of its content."""
+
+    def __init__(self, out: RequestStream, secret: bytes | None, choice: FileSelection) -> None:
+        self._out = out
+        self._secret = secret
+        self._choice = choice
+        self._group = -1
+        self._attributes: Attributes | None = None
+        """Of the last file, when it was read."""
+
+    # --- roots: each returns the root's key and the plain bytes --------------------------------------
+
+    def open_file(self, file: IO[bytes], root: Root) -> tuple[Root, int]:
+        """A file object: in threads when it is a whole regular file, else as it comes."""
+        fd = upload_send.whole_file(file)
+        if fd is not None:
+            self._out.size = os.fstat(fd).st_size
+            key, size = self._file(ROOT, fd, root.key, "the file")
+            return root._replace(key=key), size
+        if self._secret is not None:
+            raise errors.UsageError("a convergent key takes two readings of the content: store a file, not a stream")
+        pieces = Whole(self._out, file)
+        self._send(ROOT, in_order(_stream_jobs(Cipher(root.key, new_header()), pieces.read)))
+        return root, pieces.done
+
+    def path(self, path: bytes, root: Root) -> tuple[Root, int]:
+        """A regular file."""
+        key, size = self._path(ROOT, path, root.key)
+        return root._replace(key=key), size
+
+    def tree(self, top: Event, events: Iterable[Event], root: Root) -> tuple[Root, int]:
+        """A directory, `top`, with all in it: files as numbers, 1024 to a folder, then the index that names them."""
+        import tempfile
+
+        self._out.gather("DIR", ROOT)
+        count = total = links = 0
+        with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool, tempfile.SpooledTemporaryFile(SPOOL_BYTES) as beside:
+            written = IndexWriter(index.IndexCipher(root.key, new_header()), spool)
+            kept = AttributesWriter(root.key, beside, _attributes(top))
+            depth = 0
+            for event in events:
+                depth += {"enter": 1, "leave": -1}.get(event.kind, 0)
+                if depth < 0:
+                    break
+                row = Row(event.kind, event.name.decode("utf-8"))
+                if event.kind == "symlink":
+                    row = row._replace(target=event.target.decode("utf-8", "surrogateescape"))
+                    links += 1
+                elif event.kind == "file":
+                    self._enter_group(count // index.GROUP)
+                    name = index.place(count).rpartition("/")[2].encode("ascii")
+                    key = b""
+                    with missing(self._choice, event.path):
+                        key, size = self._path(name, event.path, os.urandom(KEY_BYTES))
+                    if not key:
+                        continue
+                    row = row._replace(key=key, size=size)
+                    count, total = count + 1, total + size
+                written.add(row)
+                if self._choice.keeps_attributes:
+                    kept.add(self._attributes if event.kind == "file" else _attributes(event))
+            refuse_nothing(self._choice, count + links)
+            if self._group >= 0:
+                self._out.gather("END")
+            if self._choice.keeps_attributes:
+                kept.close()
+                self._send(attributes.NAME.encode("ascii"), kept.sealed())
+            written.close()
+            self._send(index.NAME.encode("ascii"), written.sealed())
+        self._out.gather("END")
+        return root, total
+
+    def _enter_group(self, number: int) -> None:
+        if number != self._group:
+            if self._group >= 0:
+                self._out.gather("END")
+            self._out.gather("DIR", b"%d" % number)
+            self._group = number
+
+    # --- files ---------------------------------------------------------------------------------------
+
+    def _path(self, name: bytes, path: bytes, key: bytes) -> tuple[bytes, int]:
+        fd, shown = open_file(path), show(path)
+        try:
+            with reading(shown):
+                is_of_unknown_size = hides_bytes(fd, os.fstat(fd).st_size)
+            if is_of_unknown_size:
+                raise Unread(f"{shown}: its size is not known, so give it through a pipe")
+            return self._file(name, fd, key, shown, path)
+        finally:
+            os.close(fd)
+
+    def _file(self, name: bytes, fd: int, key: bytes, shown: str, path: bytes = b"") -> tuple[bytes, int]:
+        """Send a regular file sealed; the key that it got, and its plain bytes. Raises Refused when it changes."""
+        sealed = FileEncryptor(fd, shown, key, self._secret, self._out.stay)
+        with InLine(self._out, name, may_be_small=name != ROOT) as file:
+            def send(size: int) -> list[int]:
+                self._attributes = attributes_of(os.fstat(fd))
+                file.send(sealed.pieces(size))
+                return sealed.sums
+
+            steadily(self._choice, path, shown, fd, send, sealed.read_again)
+        return sealed.key, sealed.size
+
+    def _send(self, name: bytes, pieces: Iterable[bytes | memoryview]) -> None:
+        with InLine(self._out, name, may_be_small=False) as file:
+            file.send(pieces)
+
+
+def _attributes(event: Event) -> Attributes | None:
+    return None if event.found is None else attributes_of(event.found)
+
+
+# --- streams -----------------------------------------------------------------------------------------
+
+def _stream_jobs(cipher: Cipher, read: Callable[[int], bytes]) -> Iterator[Job]:
+    """One segment is read ahead: only then is it known whether it is the last."""
+    number = start = 0
+    data = read(segments.capacity(0))
+    while True:
+        following = read(segments.capacity(number + 1)) if len(data) == segments.capacity(number) else b""
+        segment = Segment(number, start, len(data), not following)
+        yield partial(cipher.seal, segment, data)
+        if not following:
+            return
+        number, start, data = number + 1, start + len(data), following
+
+
+class Whole:
+    """Reads a file object in pieces of just the length that is asked for, but for the last."""
+
+    def __init__(self, out: RequestStream, file: IO[bytes]) -> None:
+        self._pieces = upload_send.pieces(out, file)
+        self._rest = b""
+        self.done = 0
+
+    def read(self, length: int) -> bytes:
+        """So many bytes; fewer only at the end."""
+        gathered = bytearray(self._rest)
+        while len(gathered) < length and (piece := next(self._pieces, b"")):
+            gathered += piece
+        self._rest = bytes(gathered[length:])
+        del gathered[length:]
+        self.done += len(gathered)
+        return bytes(gathered)
+
+
+class IndexWriter(LinesWriter):
+    """The index, row by row."""
+
+    def __init__(self, cipher: Cipher, file: IO[bytes]) -> None:
+        super().__init__(cipher, file, index.head_line())
+
+    def add(self, row: Row) -> None:
+        """The next row."""
+        self.add_line(index.row_line(row))
+
+
+class AttributesWriter(LinesWriter):
+    """Modes and times, of the directory itself first."""
+
+    def __init__(self, root_key: bytes, file: IO[bytes], top: Attributes | None) -> None:
+        super().__init__(Cipher(attributes.key_of(root_key), new_header()), file, attributes.head_line())
+        self.add(top)
+
+    def add(self, kept: Attributes | None) -> None:
+        """Those of the next row; none of an end."""
+        if kept is not None:
+            self.add_line(attributes.line(*kept))

@@ -1,0 +1,96 @@
+"""A regular file, sealed segment by segment; again when it was written to meanwhile."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import IO
+
+import xxhash
+
+from p2pfs.client.thread_map import in_order
+from p2pfs.crypt import keys, segments
+from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
+from p2pfs.tree import Unread, reading
+
+SPOOL_BYTES = 1024 * 1024
+"""So much of an index, or of digests, stays in memory; more goes to a temporary file without a name.
+
+The digests, of convergent files over 32 GiB only, are all that stands there in plain.
+"""
+DIGEST_BYTES = 32
+
+
+class FileEncryptor:
+    """An open file and its key. With `secret`, the key is of the content."""
+
+    def __init__(self, fd: int, shown: str, key: bytes, secret: bytes | None, stay: Callable[[], None]) -> None:
+        """`stay` is called while nothing can be sent for long."""
+        self.key = key
+        self.size = 0
+        """Plain bytes of the last reading."""
+        self.sums: list[int] = []
+        """Of its segments: they tell whether two readings gave the same."""
+        self._fd = fd
+        self._shown = shown
+        self._secret = secret
+        self._stay = stay
+
+    def pieces(self, size: int) -> Iterator[memoryview]:
+        """The sealed stream of the first bytes. Raises Unread when the file has become shorter."""
+        import tempfile
+
+        self.size, self.sums = size, [0] * sum(1 for _ in segments.segments(size))
+        with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as digests:
+            if self._secret is None:
+                cipher = Cipher(self.key, new_header())
+                known: Iterator[bytes] = iter(bytes, None)  # none, for ever
+            else:
+                self.key = self._content_key(self._secret, size, digests)
+                cipher = Cipher(self.key, keys.header_of_content(self.key))
+                known = iter(partial(digests.read, DIGEST_BYTES), b"")
+            pairs = zip(segments.segments(size), known, strict=False)
+            yield from in_order(partial(self._seal, cipher, *pair) for pair in pairs)
+
+    def read_again(self, size: int) -> list[int]:
+        """The sums that the same bytes have now."""
+        return [xxhash.xxh3_64_intdigest(self._read(segment)) for segment in segments.segments(size)]
+
+    def _content_key(self, secret: bytes, size: int, digests: IO[bytes]) -> bytes:
+        """The first reading. The digest of each segment is kept: the second has to seal just the same bytes."""
+        whole = hashlib.sha256()
+        for digest in in_order(partial(self._digest, one) for one in segments.segments(size)):
+            whole.update(digest)
+            digests.write(digest)
+            self._stay()
+        digests.seek(0)
+        return keys.key_of_content(secret, whole.digest())
+
+    def _read(self, segment: Segment) -> bytes:
+        with reading(self._shown):
+            data = os.pread(self._fd, segment.length, segment.start)
+            while len(data) < segment.length:
+                piece = os.pread(self._fd, segment.length - len(data), segment.start + len(data))
+                if not piece:
+                    raise Unread(f"{self._shown} became shorter while it was read; store it again")
+                data += piece
+            return data
+
+    def _digest(self, segment: Segment, out: memoryview) -> memoryview:
+        out[:DIGEST_BYTES] = hashlib.sha256(self._read(segment)).digest()
+        return out[:DIGEST_BYTES]
+
+    def _seal(self, cipher: Cipher, segment: Segment, digest: bytes, out: memoryview) -> memoryview:
+        data = self._read(segment)
+        # Other bytes under the key and nonce of the first reading would give away both: they are never sealed.
+        if digest and hashlib.sha256(data).digest() != digest:
+            raise Unread(f"{self._shown} was changed between its two readings; store it again")
+        self.sums[segment.number] = xxhash.xxh3_64_intdigest(data)
+        return cipher.seal(segment, data, out)
+
+
+def new_header() -> bytes:
+    """Of a stream that there was not before."""
+    return segments.new_header(os.urandom(SALT_BYTES + PREFIX_BYTES))

@@ -1,0 +1,48 @@
+"""What a caller wants of the directory that he stores: his patterns, beside those in the tree."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Sequence
+
+from p2pfs import errors
+from p2pfs.client.local_files import local_errors, local_path
+from p2pfs.core.file_selection import FileSelection
+from p2pfs.core.gitignore import Patterns
+from p2pfs.tree import MAX_PATTERNS_BYTES, pattern_lines
+
+Path = str | os.PathLike[str]
+
+
+def choose(
+    source: object, exclude: str | Iterable[str] = (), exclude_from: Path | Iterable[Path] = (),
+    one_file_system: bool = False, strict: bool = True, preserve: bool = False,
+) -> FileSelection:
+    """As `Client.store` has it. Raises UsageError, NotFound, Refused, ConfigError for a file that is no text."""
+    patterns = list(_patterns(exclude, exclude_from))
+    if patterns and isinstance(source, (str, os.PathLike)):
+        with local_errors("the current folder"):
+            top = os.path.abspath(local_path(source))
+        for where, lines in patterns if top != "/" else ():
+            _refuse_whole_paths(where, lines, f"{top}/")
+    given = [Patterns(lines, where) for where, lines in patterns]
+    return FileSelection(given, bool(one_file_system), bool(strict), bool(preserve))
+
+
+def _patterns(exclude: str | Iterable[str], exclude_from: Path | Iterable[Path]) -> Iterator[tuple[str, Sequence[str]]]:
+    """Lines and where they are from, those that outrank others first."""
+    if given := [exclude] if isinstance(exclude, str) else list(exclude):
+        yield "exclude", given
+    files = [exclude_from] if isinstance(exclude_from, (str, os.PathLike)) else list(exclude_from)
+    for path in map(local_path, reversed(files)):
+        with local_errors(path), open(path, "rb") as file:
+            data = file.read(MAX_PATTERNS_BYTES + 1)
+        yield path, pattern_lines(data, path)
+
+
+def _refuse_whole_paths(where: str, lines: Sequence[str], top: str) -> None:
+    """Other programs take them; here they would leave out nothing, and nobody would notice."""
+    for line in lines:
+        if line.startswith(top):
+            rest = line[len(top):]
+            raise errors.UsageError(f"{where}: {line!r}: a pattern begins below what is stored; write /{rest}")

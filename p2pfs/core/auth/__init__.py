@@ -1,0 +1,1 @@
+"""Roles, permissions, HTTP tokens and invitations."""

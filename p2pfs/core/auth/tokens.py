@@ -1,0 +1,78 @@
+"""Tokens: one word by which a browser or a program proves at an HTTP door what it may do, and until when.
+
+A token carries its own proof, an HMAC by a key that all nodes of a cluster derive: any of them takes what another one
+made, and nobody keeps a list. One is taken back by its id, as clients are (`core/swim/revocation.py`).
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from p2pfs import errors
+
+PREFIX = "p2pfs-token-"
+PURPOSE = b"p2pfs token for HTTP, version 1"
+"""What the key is derived for."""
+VERSION = 1
+ID_BYTES = 20
+MAX_TEXT = 128
+_ROLES = ("read", "store", "admin")
+"""By their number in a token: one that is added goes to the end."""
+_EXPIRES_BYTES = 5
+_PROOF_BYTES = 16
+_FIXED_BYTES = 2 + _EXPIRES_BYTES + ID_BYTES
+_FORM = re.compile(re.escape(PREFIX) + "[a-z2-7]{69}")
+
+
+class Token(NamedTuple):
+    """What a token says."""
+
+    id: str
+    role: str
+    expires: int
+    """Unix time in seconds."""
+
+
+def make(key: bytes, role: str, expires: int, id_bytes: bytes) -> tuple[str, Token]:
+    """A token as text, and what it says. `id_bytes` are ID_BYTES of chance."""
+    body = bytes([VERSION, _ROLES.index(role)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes
+    return PREFIX + _base32(body + _proof(key, body)), Token(_base32(id_bytes), role, expires)
+
+
+def check(keys: Iterable[bytes], text: str, now: float) -> Token:
+    """What a token says that one of these keys made. Raises IdentityRefused, and never quotes it."""
+    if not _FORM.fullmatch(text):
+        raise errors.IdentityRefused("that is no token; p2pfs-cli token prints one")
+    digits = text.removeprefix(PREFIX)
+    data = base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
+    body, proof = data[:_FIXED_BYTES], data[_FIXED_BYTES:]
+    is_ours = any(hmac.compare_digest(proof, _proof(key, body)) for key in keys)
+    # The last digit has a bit that means nothing: a token has one spelling.
+    if not is_ours or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
+        raise errors.IdentityRefused(
+            "the token is not of this cluster, or of a secret that is not accepted any more; p2pfs-cli token makes one"
+        )
+    token = Token(
+        _base32(body[2 + _EXPIRES_BYTES :]), _ROLES[body[1]], int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big")
+    )
+    if token.expires <= now:
+        raise errors.IdentityRefused("the token has expired; p2pfs-cli token makes another one")
+    return token
+
+
+def id_bytes(id: str) -> bytes:
+    """An id, a token's or a client's, as `make` takes it."""
+    return base64.b32decode(id.upper())
+
+
+def _proof(key: bytes, body: bytes) -> bytes:
+    return hmac.digest(key, body, hashlib.sha256)[:_PROOF_BYTES]
+
+
+def _base32(data: bytes) -> str:
+    return base64.b32encode(data).decode("ascii").rstrip("=").lower()

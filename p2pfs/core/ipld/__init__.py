@@ -1,0 +1,1 @@
+"""IPLD formats: CIDs, multihashes, dag-pb, UnixFS, HAMT and CAR, and the chunking of files."""

@@ -1,0 +1,92 @@
+"""dag-json and dag-cbor: data with links in it (IPLD specs/codecs). What they say beside their links is their users'.
+
+A link is `{"/": "CID"}` in one, tag 42 with the binary CID behind a zero byte in the other.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import json
+from collections.abc import Iterator, Sequence
+from typing import Any, NoReturn
+
+import cbor2
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, DAG_CBOR
+from p2pfs.core.ipld.multihash import Buffer
+
+MAX_DEPTH = 400
+"""Lists and maps in each other."""
+_TAG_CID = 42
+_OTHER_TAGS = (*range(6), 25, *range(28, 31), *range(35, 38), 43, 52, 54, 100, 256, 258, 260, 261, 1004, 43000, 55799)
+"""Those that cbor2 makes something of: dates, patterns, values that hold themselves. dag-cbor has none of them."""
+
+
+def parse(cid: CID, block: Buffer) -> tuple[Any, list[CID]]:
+    """What a block says, each link as a CID; and its links, in their order. Raises Malformed."""
+    links: list[CID] = []
+    try:
+        with _no_collector():
+            return (_parse_cbor if cid.codec == DAG_CBOR else _parse_json)(bytes(block), links), links
+    except (errors.BadCid, cbor2.CBORError, ValueError, RecursionError, MemoryError) as error:
+        raise errors.Malformed(f"{cid} cannot be read: {str(error.__cause__ or error)[:300]}") from None
+
+
+def follow(cid: CID, block: Buffer, names: Sequence[bytes]) -> tuple[CID, int]:
+    """The first link on a path inside a block, and how many names lead there.
+
+    Raises NotFound when they lead nowhere, Unsupported when they end at a value that is no link.
+    """
+    value, _ = parse(cid, block)
+    for count, name in enumerate(names, 1):
+        text = name.decode("utf-8", "surrogateescape")
+        if isinstance(value, dict) and text in value:
+            value = value[text]
+        elif isinstance(value, list) and text.isascii() and text.isdigit() and int(text[:10]) < len(value):
+            value = value[int(text[:10])]
+        else:
+            raise errors.NotFound(f"there is no {text[:80]!r} in {cid}")
+        if isinstance(value, CID):
+            return value, count
+    raise errors.Unsupported(f"a path has to end at a block; this one ends at a value inside {cid}")
+
+
+def _parse_cbor(block: bytes, links: list[CID]) -> Any:
+    def link(tag: cbor2.CBORTag, _: bool) -> CID:
+        if tag.tag != _TAG_CID or not isinstance(tag.value, bytes) or not tag.value.startswith(b"\0"):
+            raise ValueError(f"tag {tag.tag} is no link")
+        links.append(CID.decode(tag.value[1:]))
+        return links[-1]
+
+    return cbor2.loads(
+        block, tag_hook=link, semantic_decoders=dict.fromkeys(_OTHER_TAGS, _refuse), max_depth=MAX_DEPTH,
+        allow_indefinite=False, strict_hashable_types=True,
+    )
+
+
+def _refuse(*_: Any) -> NoReturn:
+    raise ValueError("dag-cbor has no other tag than that of links")
+
+
+def _parse_json(block: bytes, links: list[CID]) -> Any:
+    def link(value: dict[str, Any]) -> Any:
+        if len(value) == 1 and isinstance(value.get("/"), str):
+            links.append(CID.parse(value["/"]))
+            return links[-1]
+        return value
+
+    return json.loads(block, object_hook=link)
+
+
+@contextlib.contextmanager
+def _no_collector() -> Iterator[None]:
+    """A hostile block is a million small lists, and Python would look through all of them again and again: for 6 s."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()

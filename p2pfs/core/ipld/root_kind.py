@@ -1,0 +1,26 @@
+"""What a stored root is, at a glance: for long lists, where decoding each directory would take most of the time."""
+
+from __future__ import annotations
+
+from p2pfs import errors
+from p2pfs.core.ipld import unixfs, varint
+
+_DATA = 0x0A
+_KINDS = {
+    unixfs.TYPE_RAW: "file", unixfs.TYPE_FILE: "file", unixfs.TYPE_DIRECTORY: "directory",
+    unixfs.TYPE_SHARD: "directory", unixfs.TYPE_SYMLINK: "symlink",
+}
+
+
+def kind_of(block: bytes) -> str | None:
+    """`file`, `directory` or `symlink` by a dag-pb block, whose links are passed over; None: something else."""
+    pos = 0
+    try:
+        while pos < len(block):
+            length, start = varint.decode_protobuf(block, pos + 1)
+            if block[pos] == _DATA:
+                return _KINDS.get(unixfs.decode(block[start : start + length]).type)
+            pos = start + length
+    except errors.Malformed:
+        pass
+    return None

@@ -1,0 +1,1 @@
+"""Metadata records and their rules: pins, ledger rows, buckets and object lock."""

@@ -1,0 +1,36 @@
+"""Conflicts: acknowledged changes that only a discarded history of the ledger had.
+
+They are rows of the surviving ledger, so every node reports them and keeps their blocks. A conflict has the bucket, key
+and version of the row that it preserves, and the kind `conflict:HISTORY:KIND`, where HISTORY tells the discarded
+histories apart. Its value is that row's value, or `{"removes": SEQ}` if the discarded history removed the row that
+change SEQ wrote.
+"""
+
+from __future__ import annotations
+
+import json
+
+from p2pfs.core.meta.ledger import Row, RowKey
+
+PREFIX = "conflict:"
+
+
+def place_of(history: str, place: RowKey) -> RowKey:
+    """Where the conflict for a row of that history is kept."""
+    return place._replace(kind=f"{PREFIX}{history}:{place.kind}")
+
+
+def original_place(conflict: RowKey) -> RowKey:
+    """The inverse of `place_of`."""
+    return conflict._replace(kind=conflict.kind.split(":", 2)[2])
+
+
+def removal(seq: int) -> str:
+    """The value of a conflict that stands for the removal of the row written by that change."""
+    return json.dumps({"removes": seq})
+
+
+def removed_seq(conflict: Row) -> int | None:
+    """The inverse of `removal`; None if the conflict preserves a value."""
+    seq: int | None = json.loads(conflict.value or "{}").get("removes")
+    return seq

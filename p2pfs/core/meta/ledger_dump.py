@@ -1,0 +1,96 @@
+"""The ledger as JSON lines: the format of a node's second copy (`ledger.jsonl`) and of exports.
+
+After a header come rows, each with its checksum, and checkpoints. A later row replaces an earlier one with the same
+place, and a row without a value removes it. A checkpoint has the digest of all rows that exist at that point, so a
+reader can tell a complete dump from one that lacks lines. docs/STORE.md describes the fields.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, NamedTuple
+
+import xxhash
+
+from p2pfs import errors
+from p2pfs.core.meta.ledger import Row
+
+FORMAT, VERSION = "p2pfs-ledger", 1
+MAX_LINE_BYTES = 256 * 1024
+DIGEST_MASK = 2**63 - 1
+"""Checksums and digests have 63 bits, so that they are non-negative integers in SQLite."""
+
+
+class DumpCheckpoint(NamedTuple):
+    """The state after the rows that precede it."""
+
+    seq: int
+    digest: int
+    """The sum of the checksums of all rows with a value, masked with DIGEST_MASK."""
+    raft: Any = None
+    """What a node needs to rejoin the Raft group from its second copy; absent from exports."""
+
+
+def checksum(*fields: object) -> int:
+    """Of strings, integers and None: XXH3 of their text, joined by NUL."""
+    return xxhash.xxh3_64_intdigest("\0".join(map(str, fields)).encode("utf-8", "surrogatepass")) & DIGEST_MASK
+
+
+def row_checksum(row: Row) -> int:
+    """Equal on all nodes that have applied the same changes."""
+    return checksum(*row.place, row.seq, row.value)
+
+
+def header_line(**fields: str) -> bytes:
+    """The first line."""
+    return _line({"format": FORMAT, "version": VERSION, **fields})
+
+
+def row_line(row: Row) -> bytes:
+    """A row, or the removal of one."""
+    return _line([*row.to_wire(), row_checksum(row)])
+
+
+def checkpoint_line(checkpoint: DumpCheckpoint) -> bytes:
+    """The line that vouches for the rows before it."""
+    return _line({**checkpoint._asdict(), "checksum": checksum(_line(checkpoint).decode())})
+
+
+def parse_header(line: bytes) -> dict[str, Any]:
+    """Raises Corrupt for anything but a header, and Refused for one of a later version."""
+    found = _parse(line)
+    if not isinstance(found, dict) or found.get("format") != FORMAT:
+        raise errors.Corrupt("the first line is not the header of a p2pfs ledger")
+    if found.get("version") != VERSION:
+        raise errors.Refused(f"the ledger dump has version {ascii(found.get('version'))[:20]}, not {VERSION}")
+    return found
+
+
+def parse_line(line: bytes) -> Row | DumpCheckpoint:
+    """Any line but the first. Raises Corrupt."""
+    found = _parse(line)
+    if isinstance(found, list):
+        try:
+            row = Row.from_wire(found[:-1])
+        except errors.ProtocolError as error:
+            raise errors.Corrupt(str(error)) from None
+        if row_checksum(row) == found[-1]:
+            return row
+    elif isinstance(found, dict) and type(found.get("seq")) is int and type(found.get("digest")) is int:
+        checkpoint = DumpCheckpoint(found["seq"], found["digest"], found.get("raft"))
+        if checksum(_line(checkpoint).decode()) == found.get("checksum"):
+            return checkpoint
+    raise errors.Corrupt("a line does not match its checksum")
+
+
+def _line(value: object) -> bytes:
+    return json.dumps(value, separators=(",", ":")).encode("ascii") + b"\n"
+
+
+def _parse(line: bytes) -> object:
+    if len(line) > MAX_LINE_BYTES:
+        raise errors.Corrupt(f"a line is longer than {MAX_LINE_BYTES} bytes")
+    try:
+        return json.loads(line)
+    except (ValueError, RecursionError):
+        raise errors.Corrupt("a line is not JSON") from None

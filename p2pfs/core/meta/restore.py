@@ -1,0 +1,313 @@
+"""Merges rows from a backup, or from a discarded history, into the ledger: one transaction for each row.
+
+Versions keep their ids, and so their order. No clock is read: a version with a retention date counts as locked even
+after that date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from typing import Any, NamedTuple, Protocol
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta import conflicts, object_lock
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, SCHEME, VERSION, may_be_bucket, split_name, value_of
+from p2pfs.core.meta.ledger import ABSENT, INCIDENT, LAST, Change, Row, RowKey
+from p2pfs.core.protocol import wire
+
+KEY, UPLOAD = "key", "upload"
+EXPORTED = (BUCKET, KEY, OBJECT, VERSION)
+"""The kinds of rows in a backup."""
+FIRST = -(2**63)
+"""Sorts before every version."""
+PAGE = 500
+
+RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "removed", "unchanged", "discarded"
+KEPT, SKIPPED, MISSING = NOT_APPLIED = "kept", "skipped", "missing"
+"""The cluster's own row stays; the row cannot be written; its blocks are not all there."""
+OUTCOMES = (RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED, *NOT_APPLIED)
+DISPLACED = "displaced-"
+"""Begins the history of conflicts that an import or a restore made of what it replaced."""
+MAX_LOAD_ROWS = 200
+"""Of one LOAD; its answer names them all."""
+
+
+class RestoreTarget(Protocol):
+    """The current rows."""
+
+    def row(self, place: RowKey) -> Row | None:
+        """The row at a place."""
+
+    def after(self, place: RowKey, limit: int, until: str | None = None) -> list[Row]:
+        """The next rows of a kind and bucket."""
+
+
+class MergePolicy(NamedTuple):
+    """What may be replaced."""
+
+    settings: bool = False
+    """Settings of a bucket and attributes of a version. They have no date, so either side may be the newer one."""
+    force: bool = False
+    """Newer objects and access keys, too. Never what is locked."""
+
+
+class Plan(NamedTuple):
+    """What becomes of one row."""
+
+    outcome: str
+    reason: str = ""
+    change: Change = Change(())
+    displaced: tuple[Row, ...] = ()
+    """Rows whose values are gone after the change."""
+    is_forced: bool = False
+    """What is displaced may be newer than what replaces it."""
+
+
+class Scope(NamedTuple):
+    """Limits an operation to a bucket, or to the keys in it with a prefix. Empty: everything, with the access keys."""
+
+    bucket: str = ""
+    prefix: str = ""
+
+    @classmethod
+    def parse(cls, text: str) -> Scope:
+        """From `s3://BUCKET/PREFIX`, or from an empty text. Raises UsageError."""
+        try:
+            text.encode()
+        except UnicodeEncodeError:
+            raise errors.UsageError("the names of buckets and objects are UTF-8") from None
+        scope = cls(*split_name(text))
+        if text and not (text.startswith(SCHEME) and may_be_bucket(scope.bucket)):
+            raise errors.UsageError(f"{text[:80]!r} is not {SCHEME}BUCKET or {SCHEME}BUCKET/PREFIX")
+        return scope
+
+    def includes(self, place: RowKey) -> bool:
+        """A prefix excludes the bucket's own row, and parts, which are not stored under their object's key."""
+        if not self.bucket:
+            return True
+        if place.kind == BUCKET:
+            return place.key == self.bucket and not self.prefix
+        if place.kind == PART and self.prefix:
+            return False
+        return place.bucket == self.bucket and place.key.startswith(self.prefix)
+
+
+def is_transient(kind: str) -> bool:
+    """Rows that describe the state of one cluster, and that an import passes over."""
+    return kind in (UPLOAD, PART, INCIDENT) or kind.startswith(conflicts.PREFIX)
+
+
+def describe(row: Row) -> dict[str, str]:
+    """`kind`, `name` and `version_id` of a row, as users know them."""
+    kind, bucket, key, version = row.place
+    name = f"{SCHEME}{key}" if kind == BUCKET else f"{SCHEME}{bucket}/{key}" if bucket else key
+    version_id = ""
+    if kind in (OBJECT, VERSION):
+        value = value_of(row)
+        number = value.get("id", -version)
+        version_id = "null" if value.get("is_null") else f"{number:016x}" if type(number) is int and number else ""
+    return {"kind": kind, "name": name, "version_id": version_id}
+
+
+def parse_value(row: Row) -> dict[str, Any]:
+    """As `value_of`, for a row from outside. Raises Malformed."""
+    try:
+        return wire.parse_json((row.value or "").encode(), dict)
+    except (errors.ProtocolError, UnicodeEncodeError):
+        raise errors.Malformed(f"the value of the row {ascii(row.place)[:300]} is not a JSON object") from None
+
+
+def content_of(row: Row) -> CID | None:
+    """The root of a row's content. Raises Malformed."""
+    value = parse_value(row)
+    try:
+        return CID.parse(str(value["cid"])) if "cid" in value else None
+    except errors.BadCid:
+        raise errors.Malformed("the row has an invalid CID") from None
+
+
+def check(row: Row) -> None:
+    """Raises Malformed unless nodes can work with this row."""
+    (kind, bucket, key, version), value = row.place, parse_value(row)
+    content_of(row)
+    numbers = [value.get(name, 0) for name in ("at", "id", "size", "blocks", "replicas", "quota")]
+    lock = value.get("lock", {})
+    is_valid = all(type(it) is int and 0 <= it <= LAST for it in numbers) and isinstance(lock, dict)
+    if kind == BUCKET:
+        is_valid &= not bucket and not version and may_be_bucket(key) and "at" in value
+    elif kind == KEY:
+        is_valid &= not bucket and not version and "at" in value
+        is_valid &= all(isinstance(value.get(name), str) for name in ("role", "bucket", "secret"))
+    elif kind in (OBJECT, VERSION) and is_valid:
+        is_valid = may_be_bucket(bucket) and bool(key) and "at" in value and value.get("id", 0) > 0
+        is_valid &= version == -value.get("id", 0) if kind == VERSION else not version and "cid" in value
+        is_valid &= "until" not in lock or (type(lock["until"]) is int and lock.get("mode") in object_lock.MODES)
+    if not is_valid:
+        raise errors.Malformed("the row has invalid or missing fields")
+
+
+def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> Plan:
+    """How to bring back a checked row."""
+    kind = row.place.kind
+    if kind == BUCKET:
+        return _write_bucket(table.row(row.place), row, policy)
+    if kind == KEY:
+        return _write_plain(table.row(row.place), row, policy)
+    if kind not in (OBJECT, VERSION, UPLOAD, PART):
+        return Plan(SKIPPED, "this version of p2pfs does not know rows of that kind")
+    bucket = table.row(RowKey(BUCKET, "", row.place.bucket))
+    if bucket is None:
+        return Plan(SKIPPED, "the bucket does not exist")
+    if kind in (OBJECT, VERSION):
+        plan = _write_version(table, value_of(bucket), row, policy)
+    else:
+        plan = _write_plain(table.row(row.place), row, policy)
+    return plan._replace(change=plan.change._replace(seen=(*plan.change.seen, (bucket.place, bucket.seq))))
+
+
+def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> Plan:
+    """How to repeat a removal. It has to be settled before the other conflicts of its key, which it looks at."""
+    place = conflicts.original_place(conflict.place)
+    target = table.row(place)
+    if place.kind == VERSION:  # its id identifies it, even if it has become the current version
+        target = _Versions(table, place).find(-place.version)
+    elif target is not None and target.seq != seq:
+        return Plan(UNCHANGED, "it was written again after the removal")
+    if target is None:
+        return Plan(UNCHANGED)
+    if place.kind not in (OBJECT, VERSION):
+        empty = ((OBJECT, place.key), (VERSION, place.key)) if place.kind == BUCKET else ()
+        if any(table.after(RowKey(kind, name, "", FIRST), 1) for kind, name in empty):
+            return Plan(KEPT, "the bucket is not empty")
+        change = Change(((place, None),), ((place, seq),), empty)
+        return Plan(REMOVED, "", change, () if is_transient(place.kind) else (target,))
+    # A version that became current, or stopped being so, left one place for another: that is no deletion.
+    moved_to = _version_place(target) if place.kind == OBJECT else RowKey(OBJECT, place.bucket, place.key)
+    moved = table.row(conflicts.place_of(history_of(conflict.place), moved_to))
+    if moved is not None and value_of(moved).get("id") == _id(target):
+        return Plan(UNCHANGED)
+    if _is_locked(target):
+        return Plan(KEPT, "the version is locked")
+    return Plan(REMOVED, "", _Versions(table, place).change(None, (target,)), (target,))
+
+
+def history_of(conflict: RowKey) -> str:
+    """The history that a conflict comes from."""
+    return conflict.kind.split(":", 2)[1]
+
+
+def _put(current: Row | None, row: Row) -> Plan:
+    change = Change(((row.place, row.value),), ((row.place, ABSENT if current is None else current.seq),))
+    return Plan(RESTORED, "", change) if current is None else Plan(REPLACED, "", change, (current,), True)
+
+
+def _unchanged(current: Row) -> Plan:
+    return Plan(UNCHANGED, "", Change((), ((current.place, current.seq),)))
+
+
+def _write_plain(current: Row | None, row: Row, policy: MergePolicy) -> Plan:
+    if current is not None and value_of(current) == value_of(row):
+        return _unchanged(current)
+    if current is not None and not policy.force:
+        return Plan(KEPT, "the cluster has another one of that name; --force replaces it")
+    return _put(current, row)
+
+
+def _write_bucket(current: Row | None, row: Row, policy: MergePolicy) -> Plan:
+    if current is not None:
+        old, new = value_of(current), value_of(row)
+        if {**old, "at": 0} == {**new, "at": 0}:
+            return _unchanged(current)
+        if old.get("lock") and not new.get("lock"):
+            return Plan(KEPT, "its settings would turn off object lock")
+        if old.get("versioning") and not new.get("versioning"):
+            return Plan(KEPT, "its settings would turn off versioning")
+        if not policy.settings:
+            return Plan(KEPT, "the bucket has other settings now; --force replaces them")
+    return _put(current, row)
+
+
+def _write_version(table: RestoreTarget, bucket: dict[str, Any], row: Row, policy: MergePolicy) -> Plan:
+    value = value_of(row)
+    if not bucket.get("versioning") and (row.place.kind == VERSION or not value.get("is_null")):
+        return Plan(SKIPPED, "it is a version, and the bucket keeps none; enable versioning")
+    if _is_locked(row) and not bucket.get("lock"):
+        return Plan(SKIPPED, "it is locked, and the bucket has no object lock; enable it")
+    versions = _Versions(table, row.place)
+    same = versions.find(value["id"])
+    if same is not None and value_of(same) == value:
+        return _unchanged(same)
+    if same is not None and all(value_of(same).get(name) == value.get(name) for name in ("cid", "is_null")):
+        if not _keeps_lock(value_of(same).get("lock", {}), value.get("lock", {})):
+            return Plan(KEPT, "the version has a stricter lock now")
+        if not policy.settings:
+            return Plan(KEPT, "the version has other tags, grants or locks now; --force replaces them")
+        return Plan(REPLACED, "", versions.change(row, (same,)), (same,), True)
+    # A key has at most one version called `null`, which is the only one in a bucket without versioning.
+    rivals = tuple({it for it in (same, versions.null() if value.get("is_null") else None) if it is not None})
+    if any(map(_is_locked, rivals)):
+        return Plan(KEPT, "a locked version is in its place")
+    is_forced = any(_id(it) >= value["id"] for it in rivals)
+    if is_forced and not policy.force:
+        return Plan(KEPT, "the cluster has a newer object; --force replaces it")
+    return Plan(REPLACED if rivals else RESTORED, "", versions.change(row, rivals), rivals, is_forced)
+
+
+class _Versions:
+    """The versions of one key. The newest is an `object` row unless it is a delete marker; all others are `version`."""
+
+    def __init__(self, table: RestoreTarget, place: RowKey) -> None:
+        self._table = table
+        self._place = RowKey(OBJECT, place.bucket, place.key)
+        self._current = table.row(self._place)
+
+    def _all(self, page: int) -> Iterator[Row]:
+        if self._current is not None:
+            yield self._current
+        place = self._place._replace(kind=VERSION, version=FIRST)
+        while rows := self._table.after(place, page, place.key + "\0"):
+            yield from rows
+            place = rows[-1].place
+
+    def find(self, id: int) -> Row | None:
+        if self._current is not None and _id(self._current) == id:
+            return self._current
+        return self._table.row(self._place._replace(kind=VERSION, version=-id))
+
+    def null(self) -> Row | None:
+        return next((row for row in self._all(PAGE) if value_of(row).get("is_null")), None)
+
+    def change(self, added: Row | None, removed: tuple[Row, ...]) -> Change:
+        """Add and remove versions, and move the one that becomes current and the one that stops being so."""
+        count = len(removed) + 1
+        before = {row.place: row for row in (*islice(self._all(count), count), *removed)}
+        gone = {row.place for row in removed}
+        left = [row for place, row in before.items() if place not in gone] + ([added] if added else [])
+        newest = max(left, key=_id, default=None)
+        after = {
+            self._place if row is newest and "cid" in value_of(row) else _version_place(row): row.value for row in left
+        }
+        old = {place: row.value for place, row in before.items()}
+        places = sorted({*old, *after, self._place})
+        return Change(
+            tuple((place, after.get(place)) for place in places if after.get(place) != old.get(place)),
+            tuple((place, before[place].seq if place in before else ABSENT) for place in places),
+        )
+
+
+def _id(row: Row) -> int:
+    return int(value_of(row)["id"])
+
+
+def _version_place(row: Row) -> RowKey:
+    return row.place._replace(kind=VERSION, version=-_id(row))
+
+
+def _is_locked(row: Row) -> bool:
+    return object_lock.holds(value_of(row).get("lock", {}), 0)
+
+
+def _keeps_lock(old: object_lock.Lock, new: object_lock.Lock) -> bool:
+    return object_lock.may_become(old, new, 0, False) and bool(new.get("hold") or not old.get("hold"))

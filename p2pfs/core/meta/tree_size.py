@@ -1,0 +1,39 @@
+"""How much is in a directory, as `du --apparent-size` counts it."""
+
+from __future__ import annotations
+
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.branch import Load
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import Entry
+from p2pfs.core.meta.pins import MAX_COUNT
+
+
+def content_size(load: Load, root: CID) -> int:
+    """Bytes of all files below a directory; one that is there twice counts twice. Raises Malformed."""
+    known: dict[CID, int] = {}
+    stack = [root]
+    while stack:
+        cid = stack[-1]
+        if cid not in known:
+            sizes = {entry: _size(load, entry, known) for entry in dag.entries(load, cid)}
+            below = {entry.cid for entry, size in sizes.items() if size is None}
+            if below:
+                stack += below
+                continue
+            known[cid] = min(MAX_COUNT, sum(size or 0 for size in sizes.values()))
+        stack.pop()
+    return known[root]
+
+
+def _size(load: Load, entry: Entry, known: dict[CID, int]) -> int | None:
+    """Of an entry; None: of a directory that was not looked at yet."""
+    if entry.cid.is_leaf:
+        return entry.tsize
+    if entry.cid not in known:
+        block = load(entry.cid)
+        kind = dag.kind(entry.cid, block)
+        if kind == "directory":
+            return None
+        known[entry.cid] = dag.file_size(entry.cid, block) if kind == "file" else 0
+    return known[entry.cid]

@@ -1,0 +1,1 @@
+"""The wire protocol: its grammar, verbs and batch encodings."""

@@ -1,0 +1,41 @@
+"""Many small things in one message, each a JSON value that may have bytes with it (WRITE, OBJECTS).
+
+    parcels = JSON list of [value, length, or null without bytes] LF all the bytes
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.protocol import wire
+
+MOST = 128
+"""In one message."""
+Parcel = tuple[Any, bytes | memoryview | None]
+
+
+def pack(parcels: Sequence[Parcel]) -> bytes:
+    """Parcels as a body."""
+    head = wire.dump_json([[value, None if data is None else len(data)] for value, data in parcels])
+    return b"".join((head, b"\n", *(data for _, data in parcels if data is not None)))
+
+
+def unpack(body: bytes) -> list[tuple[Any, memoryview | None]]:
+    """The parcels of a body, their bytes as views of it. Raises ProtocolError, TooBig."""
+    at = body.find(b"\n") + 1
+    rows = wire.parse_json(body[:at], list)
+    if len(rows) > MOST:
+        raise errors.TooBig(f"{len(rows)} parcels in one message, at most {MOST}")
+    parcels: list[tuple[Any, memoryview | None]] = []
+    view = memoryview(body)
+    for row in rows:
+        if not isinstance(row, list) or len(row) != 2 or not (row[1] is None or (type(row[1]) is int and row[1] >= 0)):
+            raise errors.ProtocolError("a parcel is a value, and the length of its bytes or null")
+        value, length = row
+        parcels.append((value, None if length is None else view[at : at + length]))
+        at += length or 0
+    if at != len(body):
+        raise errors.ProtocolError(f"parcels of {at} bytes came in a body of {len(body)}")
+    return parcels

@@ -1,0 +1,152 @@
+"""What one node, or a client, can ask another: a row for each verb. How a line is written: `core.protocol.wire`.
+
+docs/PROTOCOL.md is the normative text; a test keeps its verb list equal to `VERBS`. A new verb is one row here and one
+handler in `p2pfs/node/handlers/table.py`.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from p2pfs.core.auth.rights import Right
+from p2pfs.core.protocol.arguments import CID_WORD, END, INT, MODE, TEXT, Type
+
+MAX_BLOCK = 2 * 1024 * 1024
+MAX_SMALL = 64 * 1024
+"""Bytes of a small file or block: such travel together."""
+MAX_MESSAGE = 1024 * 1024
+"""Bytes of a body that is a message (JSON, lists of CIDs), not a block."""
+MAX_PART = 1024 * 1024
+"""Bytes of one PART, in requests and replies."""
+
+
+class Verb(NamedTuple):
+    """One row: a request, or a record inside a request that streams."""
+
+    name: str
+    args: tuple[tuple[str, Type], ...]
+    needs: Right
+    """The rights without which it is refused."""
+    help: str
+    max_body: int | None = None
+    """Largest body in bytes; None: the line has no length and no body follows."""
+    is_control: bool = False
+    """Small and urgent: travels on the peer's control connection, which bulk cannot starve."""
+    takes_descriptor: bool = False
+    """An open file comes with the line."""
+    streams_in: bool = False
+    streams_out: bool = False
+
+
+def table(*rows: Verb) -> dict[str, Verb]:
+    """Rows by their names."""
+    return {row.name: row for row in rows}
+
+
+READ, STORE, ADMINISTER, MEMBER, LOCAL = Right.READ, Right.STORE, Right.ADMINISTER, Right.MEMBER, Right.LOCAL
+
+VERBS: dict[str, Verb] = table(
+    # between members, and for whoever checks a node by hand
+    Verb("HELLO", (("version", TEXT), ("id", TEXT), ("instance", TEXT), ("time_ms", INT)), READ,
+         "first words: who calls; the answer says who listens", is_control=True),
+    Verb("PING", (), MEMBER, "SWIM probe; rows of news in both directions", MAX_MESSAGE, is_control=True),
+    Verb("PINGREQ", (("id", TEXT),), MEMBER, "SWIM indirect probe: ping that member for me", is_control=True),
+    Verb("MEMBERS", (), MEMBER, "push/pull of the whole membership table", MAX_MESSAGE, is_control=True),
+    Verb("LEND", (), MEMBER, "ask the caller on this connection from now on: nobody can dial it", is_control=True),
+    Verb("HAVE", (("mode", MODE),), MEMBER, "which of these blocks are here; renew their age or only check",
+         MAX_MESSAGE),
+    Verb("PUT", (("cid", CID_WORD),), MEMBER, "keep this block, durably", MAX_BLOCK),
+    Verb("GET", (("cid", CID_WORD),), MEMBER, "that block's bytes"),
+    Verb("TAKE", (("cid", CID_WORD),), MEMBER, "the same as they are on the disk, for who hashes them himself"),
+    Verb("PUTS", (), MEMBER, "keep these small blocks, durably", MAX_MESSAGE),
+    Verb("GETS", (), MEMBER, "the bytes of those of these small blocks that are here", MAX_MESSAGE),
+    Verb("DISCARD", (), MEMBER, "take back blocks of a store that failed, unless somebody asked for them since",
+         MAX_MESSAGE),
+    Verb("PIN", (), MEMBER, "merge these catalog records, durably", MAX_MESSAGE, is_control=True),
+    Verb("DIGESTS", (), MEMBER, "digests of the catalog's 256 buckets", is_control=True),
+    Verb("BUCKET", (("bucket", INT),), MEMBER, "what two nodes do not share of one bucket of the catalog", MAX_BLOCK,
+         is_control=True, streams_out=True),
+    Verb("KEEP", (("from", TEXT), ("to", TEXT)), MEMBER, "a word of one keeper of the ledger to another", MAX_MESSAGE,
+         is_control=True),
+    Verb("LEARN", (), MEMBER, "what changed in the ledger after some change", MAX_MESSAGE, is_control=True),
+    Verb("ENTER", (), MEMBER, "have the clerk make changes of the ledger", MAX_MESSAGE, is_control=True),
+    Verb("NEWEST", (("after", INT),), MEMBER, "the clerk says how new a copy of the ledger has to be to be read",
+         is_control=True),
+    Verb("FOUND", (), MEMBER, "promise to begin no ledger, for the caller does", is_control=True),
+    Verb("RAFT", (), MEMBER, "this node's Raft leader, the digest of its ledger, and what stops garbage collection",
+         MAX_MESSAGE, is_control=True),
+    Verb("HEALTH", (), MEMBER, "what this node's audit found: how many blocks lack copies, and what is left to do",
+         is_control=True),
+    # for users: the control socket, and clients with a certificate
+    Verb("STORE", (), STORE, "keep a file, directory or stream, and pin it", MAX_MESSAGE, streams_in=True,
+         streams_out=True),
+    Verb("READ", (("ref", TEXT), ("offset", INT), ("length", END)), READ, "bytes of a file", streams_out=True),
+    Verb("READS", (), READ, "the bytes of small files of one block each", MAX_MESSAGE),
+    Verb("FETCH", (("ref", TEXT),), READ | LOCAL, "write a file into the descriptor that comes along",
+         takes_descriptor=True, streams_out=True),
+    Verb("POUR", (("ref", TEXT), ("offset", INT), ("length", INT)), READ | LOCAL,
+         "send bytes of a file into the connection that comes along", takes_descriptor=True, streams_out=True),
+    Verb("LIST", (("ref", TEXT),), READ, "entries of a directory", streams_out=True),
+    Verb("PINS", (), READ, "what is pinned", streams_out=True),
+    Verb("PAGE", (), READ, "some of the pins, newest first, from where another page ended", MAX_MESSAGE),
+    Verb("VERSIONS", (("name", TEXT),), READ, "the pins of a name, newest first, and what each has of the one before",
+         streams_out=True),
+    Verb("TRANSFERS", (), READ, "the stores and gets that run on this node now"),
+    Verb("STAT", (("ref", TEXT),), READ, "figures of a root or of something inside it"),
+    Verb("RESOLVE", (("ref", TEXT),), READ, "what a REF means, with all that leads there; a small file as a whole",
+         streams_out=True),
+    Verb("BLOCK", (("cid", CID_WORD),), READ, "that block's bytes, from whichever member has them"),
+    Verb("EXPLAIN", (("ref", TEXT),), READ, "where each block should be and is", streams_out=True),
+    Verb("UNPIN", (("ref", TEXT),), ADMINISTER, "remove a name with its versions, or the pins of a CID"),
+    Verb("REMOVE", (), ADMINISTER, "the same for some versions, or for names that a pattern fits", MAX_MESSAGE,
+         streams_out=True),
+    Verb("IMPORT", (), STORE, "keep the blocks of a CAR and pin its roots", MAX_MESSAGE, streams_in=True,
+         streams_out=True),
+    Verb("EXPORT", (("ref", TEXT),), READ, "a root as CAR", streams_out=True),
+    Verb("PEERS", (), READ, "every member, this node among them", streams_out=True),
+    Verb("STATUS", (), READ, "health of node and cluster"),
+    Verb("METRICS", (), READ, "all metrics as Prometheus text"),
+    Verb("SHARDS", (("scope", TEXT),), READ, "the shards by their copies, a character each", is_control=True),
+    Verb("TRAFFIC", (("scope", TEXT),), READ, "what clients stored and read in the last hour", is_control=True),
+    Verb("ROOM", (("scope", TEXT),), READ, "how much is used and free, and what removed files still hold",
+         is_control=True),
+    Verb("FACTS", (), READ, "what a node runs on and with, and whom it reaches; of all members, if that is asked",
+         MAX_MESSAGE, streams_out=True),
+    Verb("RESTORE", (("ref", TEXT),), STORE, "undo UNPIN, as long as the blocks are kept", streams_out=True),
+    Verb("AUDIT", (), ADMINISTER, "compare the catalog with this node's disk now: repair, move", MAX_MESSAGE,
+         streams_out=True),
+    Verb("SCRUB", (), ADMINISTER, "re-read and re-hash every block of this node now", MAX_MESSAGE, streams_out=True),
+    Verb("GC", (), ADMINISTER, "collect what no pin wants on this node, or only say what that would be", MAX_MESSAGE,
+         streams_out=True),
+    Verb("DRAIN", (), ADMINISTER, "give this node's shards to the others, or take them back", MAX_MESSAGE,
+         streams_out=True),
+    Verb("CANSTOP", (), ADMINISTER, "would anything be missed while this node is off?", MAX_MESSAGE, streams_out=True),
+    Verb("RAISE", (), STORE, "have pins want as many copies as the cluster's setting says now, or more", MAX_MESSAGE,
+         streams_out=True),
+    Verb("FORGET", (("member", TEXT),), ADMINISTER, "strike a dead member"),
+    Verb("REVOKE", (("who", TEXT),), ADMINISTER, "refuse a member or a client, for good and on every node"),
+    Verb("GRANT", (), ADMINISTER, "sign a certificate for a client", MAX_MESSAGE),
+    Verb("TOKEN", (), READ, "make a token for HTTP, with no more rights than who asks has", MAX_MESSAGE),
+    Verb("ADMIT", (), READ | LOCAL, "what a token allows that somebody showed at an HTTP door", MAX_MESSAGE),
+    Verb("ROWS", (), ADMINISTER | LOCAL, "rows of the ledger, as new as anybody's", MAX_MESSAGE),
+    Verb("CHANGE", (), ADMINISTER | LOCAL, "change rows of the ledger, if those that were seen are as they were",
+         MAX_MESSAGE),
+    Verb("WRITE", (), ADMINISTER | LOCAL, "keep small contents, and then change the rows that name them", MAX_MESSAGE),
+    Verb("OBJECTS", (), ADMINISTER | LOCAL, "newest versions of objects, each with its content if that is small",
+         MAX_MESSAGE),
+    Verb("COMPOSE", (), STORE, "make one file of several, without moving their bytes; nothing is pinned", MAX_MESSAGE,
+         streams_out=True),
+    Verb("OBJECT", (("ref", TEXT), ("name", TEXT)), STORE, "keep what a REF means in a bucket, too", streams_out=True),
+    Verb("SNAPSHOT", (("bucket", TEXT),), STORE, "pin all that is in a bucket as a directory", streams_out=True),
+    Verb("KEYS", (), ADMINISTER, "make, list or remove access keys for the S3 door", MAX_MESSAGE),
+    Verb("SIGNER", (), ADMINISTER | LOCAL, "what an access key may, and its secret, for the door that checks it",
+         MAX_MESSAGE),
+    Verb("DUMP", (), ADMINISTER, "buckets, access keys, objects and versions as of one moment", streams_out=True),
+    Verb("LOAD", (), ADMINISTER, "merge rows of a backup into the ledger", MAX_MESSAGE, streams_out=True),
+    Verb("CONFLICTS", (), ADMINISTER, "list, restore or discard what only a discarded history had", MAX_MESSAGE,
+         streams_out=True),
+    Verb("LEADER", (), ADMINISTER, "transfer the leadership of the ledger", MAX_MESSAGE),
+    Verb("ACCEPTLOSS", (), ADMINISTER, "give up metadata that is lost, and open the buckets again"),
+    Verb("INVITE", (), ADMINISTER, "open an invitation for a machine that is to join", MAX_MESSAGE),
+    Verb("JOIN", (("version", TEXT), ("name", TEXT)), Right.JOIN, "what a machine needs to be a member"),
+)

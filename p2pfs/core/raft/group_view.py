@@ -1,0 +1,118 @@
+"""The Raft group as operators see it, put together from what each node reports: leader, voters, lag, and quorum."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.raft.status import RaftStatus
+
+MAX_VOTERS = 64
+MAX_ID_CHARS = 128
+
+
+class LedgerReport(NamedTuple):
+    """What a node that answered says of its ledger."""
+
+    raft: RaftStatus | None = None
+    """None: its version does not say."""
+    is_failing: bool = False
+    """One of the ledger's workers keeps failing."""
+
+
+class LedgerNode(NamedTuple):
+    """One member's part in the Raft group."""
+
+    name: str
+    id: str
+    role: str
+    """`leader`, `voter` or `learner`."""
+    state: str
+    """`ok`; `away`: it did not answer; `unusable`: its copy is damaged, being rebuilt or not being updated; `unknown`:
+    its version does not say."""
+    applied: int | None
+    """Index of the last entry in its table."""
+    lag: int | None
+    """Entries by which that is behind the leader's, or the newest one's while there is no leader."""
+
+
+class LedgerView(NamedTuple):
+    """The Raft group that replicates the ledger."""
+
+    leader: str | None
+    """Its name; None: there is none that answers."""
+    voters: list[str]
+    """Their names."""
+    term: int
+    nodes: list[LedgerNode]
+
+
+def raft_from_wire(value: object) -> RaftStatus | None:
+    """Check the parsed field `raft` of an answer to HEALTH. Raises ProtocolError."""
+    if value is None:
+        return None
+    if isinstance(value, dict):
+        leader, voters, term, applied, can_vote = map(value.get, ("leader", "voters", "term", "applied", "can_vote"))
+        if (
+            isinstance(voters, list) and len(voters) <= MAX_VOTERS and isinstance(can_vote, bool)
+            and all(isinstance(id, str) and len(id) <= MAX_ID_CHARS and id.isprintable() for id in (leader, *voters))
+            and type(term) is int and type(applied) is int and 0 <= term < 2**63 and 0 <= applied < 2**63
+        ):
+            return RaftStatus(str(leader), tuple(voters), term, applied, can_vote)
+    raise errors.ProtocolError("`raft` in an answer to HEALTH has leader, voters, term, applied and can_vote")
+
+
+def ledger_view(names: Mapping[str, str], reports: Mapping[str, LedgerReport]) -> LedgerView | None:
+    """`names` of all members and `reports` of those that answered, by id. None if nobody knows of a ledger."""
+    known = {id: it.raft for id, it in reports.items() if it.raft is not None}
+    with_voters = [it for it in known.values() if it.voters]
+    if not with_voters:
+        return None
+    newest = max(with_voters, key=lambda it: (it.term, bool(it.leader), it.applied))
+    leader = newest.leader if newest.leader in reports else None
+    head = known[leader].applied if leader in known else max(it.applied for it in known.values())
+    nodes = []
+    for id in {*names, *newest.voters}:
+        role = "leader" if id == leader else "voter" if id in newest.voters else "learner"
+        applied = known[id].applied if id in known else None
+        lag = None if applied is None else max(0, head - applied)
+        nodes.append(LedgerNode(names.get(id, id), id, role, _state(reports.get(id), role), applied, lag))
+    nodes.sort()
+    voters = [it.name for it in nodes if it.role != "learner"]
+    return LedgerView(None if leader is None else names.get(leader, leader), voters, newest.term, nodes)
+
+
+def _state(report: LedgerReport | None, role: str) -> str:
+    if report is None:
+        return "away"
+    if report.raft is None:
+        return "unknown"
+    is_intact = report.raft.applied > 0 and (role == "learner" or report.raft.can_vote)
+    return "ok" if is_intact and not report.is_failing else "unusable"
+
+
+def against_stopping_voter(view: LedgerView | None, own_id: str) -> tuple[list[str], list[str]]:
+    """What speaks against switching this node off now as far as buckets go, and what it means while it is off."""
+    if view is None:
+        return [], []
+    others = [it for it in view.nodes if it.id != own_id]
+    reasons, remarks = [], []
+    if unusable := [it for it in others if it.state == "unusable"]:
+        reasons.append(f"the ledger of {_names(unusable)} is not usable now; `p2pfs-cli status` says why")
+    voters = [it for it in others if it.role != "learner"]
+    left = sum(it.state in ("ok", "unknown") for it in voters)
+    majority = len(view.voters) // 2 + 1
+    is_counted_on = not any(it.id == own_id and it.state == "unusable" for it in view.nodes)
+    if is_counted_on and len(voters) < len(view.voters) and left < majority:
+        text = f"buckets would be unavailable: they need {majority} of {len(view.voters)} voters"
+        text += f", and {left} would be left"
+        if missing := [it for it in others if it.state == "away" or (it in voters and it in unusable)]:
+            reasons.append(f"{text}; bring back {_names(missing)} first")
+        else:  # One or two voters: waiting would not help, and such a cluster must be restarted, too.
+            remarks.append(f"{text} until this one is back")
+    return reasons, remarks
+
+
+def _names(nodes: Sequence[LedgerNode]) -> str:
+    return ", ".join(it.name for it in nodes)

@@ -1,0 +1,205 @@
+"""What keepers tell each other, and its form on the wire: a small JSON object, and the bodies of commands beside it.
+
+On the wire stand the object, as one line of ASCII, and then the bodies one after the other; the object has their sizes.
+A message has at most 1 MiB and may be lost, late, doubled and overtaken.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, NamedTuple, TypeAlias
+
+from p2pfs import errors
+from p2pfs.core.raft.log import MAX_TERMS, AppliedState, LogEntry, Position, TermStart
+from p2pfs.core.swim.member import ID
+
+MAX_BYTES = 1024**2
+"""Of a message."""
+MAX_BODY_BYTES = 512 * 1024
+"""Of a command."""
+MAX_ENTRIES = 1024
+"""Of a message."""
+BATCH_BYTES = 768 * 1024
+"""Of bodies in a message: one goes in any case."""
+MAX_VOTERS = 9
+MAX_SEQ = 2**53 - 1
+
+
+class RequestVote(NamedTuple):
+    """Vote for me."""
+
+    term: int
+    """In which it would be clerk."""
+    last: Position
+    """Of its log."""
+    is_trial: bool = False
+    """Would you? Nobody's term or vote changes."""
+    is_bidden: bool = False
+    """The clerk itself wants to be followed: vote, even if you count on it."""
+
+
+class VoteResponse(NamedTuple):
+    """The answer to `RequestVote`."""
+
+    term: int
+    """The one asked for, if it is given; else the voter's."""
+    is_given: bool
+    is_trial: bool = False
+    is_partial: bool = False
+    """It was a voter, and its table may lack what it had acknowledged."""
+
+
+class AppendEntries(NamedTuple):
+    """The clerk's word: entries, or only that it is there."""
+
+    term: int
+    before: Position
+    """The entry before these."""
+    entries: tuple[LogEntry, ...]
+    committed: int
+    sent_s: float
+    """By the clerk's clock; comes back in the answer."""
+    is_far: bool = False
+    """The clerk's log begins here: who does not hold `before` needs pages."""
+    before_hash: int = 0
+    first: int = 0
+    """The index of the leader's first entry in this term. 0: the sender is no leader, or runs an older version."""
+    is_sole_voter: bool = False
+    """Said by a leader."""
+
+
+class AppendResponse(NamedTuple):
+    """The answer to `AppendEntries`."""
+
+    term: int
+    is_taken: bool
+    seq: int
+    """Taken: up to here our logs are equal, and mine is synced. Not: go on after this one."""
+    sent_s: float
+    applied: int = 0
+    """The last entry in the follower's table."""
+    flush_ms: int = 0
+    """How long the follower's disk takes for a write; 0: unknown."""
+
+
+class TimeoutNow(NamedTuple):
+    """From a clerk that stops: be the next one."""
+
+    term: int
+
+
+Message: TypeAlias = RequestVote | VoteResponse | AppendEntries | AppendResponse | TimeoutNow
+_KINDS: dict[str, type[Message]] = {"ask": RequestVote, "vote": VoteResponse, "append": AppendEntries, "answer": AppendResponse, "stand": TimeoutNow}
+_OPTIONAL = {"before_hash": 0, "first": 0, "applied": 0, "flush_ms": 0, "is_partial": False, "is_sole_voter": False}
+"""Older versions neither send nor read these. They are left out when they have these values."""
+_NAMES = {kind: name for name, kind in _KINDS.items()}
+
+
+def to_wire(message: Message) -> bytes:
+    """The message as bytes."""
+    fields: dict[str, Any] = {"kind": _NAMES[type(message)]}
+    fields.update((name, value) for name, value in message._asdict().items() if value or name not in _OPTIONAL)
+    bodies: tuple[bytes, ...] = ()
+    if isinstance(message, AppendEntries):
+        bodies = tuple(entry.body for entry in message.entries)
+        fields["entries"] = [
+            [entry.term, len(entry.body), *([entry.voters] if entry.voters is not None else [])]
+            for entry in message.entries
+        ]
+        if any(entry.hash for entry in message.entries):
+            fields["hashes"] = [entry.hash for entry in message.entries]
+    return b"".join([json.dumps(fields, separators=(",", ":")).encode("ascii"), b"\n", *bodies])
+
+
+def from_wire(data: bytes) -> Message:
+    """Check and read a message. Fields that are not known here are ignored. Raises ProtocolError."""
+    head, _, rest = data.partition(b"\n")
+    try:
+        if len(data) > MAX_BYTES:
+            raise ValueError("too long")
+        fields = _OPTIONAL | json.loads(head)
+        kind = _KINDS[fields["kind"]]
+        values = {name: _CHECKS[name](fields[name]) for name in kind._fields if name != "entries"}
+        if kind is AppendEntries:
+            values["entries"] = _entries(fields["entries"], fields.get("hashes"), values["before"], rest)
+        elif rest:
+            raise ValueError("bytes after the message")
+        return kind(**values)
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
+        raise errors.ProtocolError(f"no message of a keeper: {ascii(str(error))[:80]}") from None
+
+
+def level_from_wire(value: Any) -> AppliedState:
+    """Check a `AppliedState` in a JSON array; older versions send its first five fields. Raises ProtocolError."""
+    try:
+        seq, term, voters, patched, goal, *history = value
+        hash, terms = history or (0, [])
+        if len(terms) > MAX_TERMS:
+            raise ValueError("too many terms")
+        return AppliedState(
+            _number(seq), _number(term), () if voters == [] else _voters(voters),
+            -1 if patched == -1 else _number(patched), _number(goal), _number(hash),
+            tuple(TermStart(*map(_number, start)) for start in terms),
+        )
+    except (ValueError, TypeError, AttributeError) as error:
+        raise errors.ProtocolError(f"invalid state of a ledger: {ascii(str(error))[:80]}") from None
+
+
+def _entries(rows: Any, hashes: Any, before: Position, bodies: bytes) -> tuple[LogEntry, ...]:
+    entries, start, term = [], 0, before.term
+    if type(rows) is not list or len(rows) > MAX_ENTRIES:
+        raise ValueError("the entries are no list, or too many")
+    hashed = zip(rows, [0] * len(rows) if hashes is None else map(_number, hashes), strict=True)
+    for seq, ((entry_term, size, *voters), hash) in enumerate(hashed, before.seq + 1):
+        if _number(entry_term) < term or _number(size) > MAX_BODY_BYTES or len(voters) > 1:
+            raise ValueError("an entry cannot be so")
+        term = entry_term
+        entries.append(LogEntry(seq, term, bodies[start : start + size], _voters(voters[0]) if voters else None, hash))
+        start += size
+    if start != len(bodies):
+        raise ValueError("the bodies have another size")
+    return tuple(entries)
+
+
+def _number(value: Any) -> int:
+    if type(value) is not int or not 0 <= value <= MAX_SEQ:
+        raise ValueError("a number is none, or too large")
+    return value
+
+
+def _position(value: Any) -> Position:
+    seq, term = value
+    return Position(_number(seq), _number(term))
+
+
+def _truth(value: Any) -> bool:
+    if type(value) is not bool:
+        raise ValueError("neither true nor false")
+    return value
+
+
+def _time(value: Any) -> float:
+    if type(value) not in (int, float) or not 0 <= value <= MAX_SEQ:
+        raise ValueError("no time")
+    return float(value)
+
+
+def _voters(value: Any) -> tuple[str, ...]:
+    if type(value) is not list or not 1 <= len(value) <= MAX_VOTERS or len(set(value)) < len(value):
+        raise ValueError("the keepers cannot be so")
+    if not all(is_keeper(id) for id in value):
+        raise ValueError("a keeper's id cannot be so")
+    return tuple(value)
+
+
+def is_keeper(id: str) -> bool:
+    """It has the form "member id/ledger id"."""
+    member, slash, ledger = id.partition("/")
+    return bool(slash and ID.fullmatch(member) and ID.fullmatch(ledger))
+
+
+_CHECKS: dict[str, Any] = {
+    "term": _number, "last": _position, "before": _position, "committed": _number, "seq": _number, "sent_s": _time,
+    "is_trial": _truth, "is_bidden": _truth, "is_given": _truth, "is_taken": _truth, "is_far": _truth,
+    **{name: _truth if default is False else _number for name, default in _OPTIONAL.items()},
+}

@@ -1,0 +1,1 @@
+"""Decisions and schedules of audit and scrub."""

@@ -1,0 +1,1 @@
+"""Cluster membership and failure detection: SWIM with the Lifeguard extensions."""

@@ -1,0 +1,160 @@
+"""What `[gateway] anonymous = read` does not open: objects behind a public access block or a Deny.
+
+Routes get this client instead of the plain one, so the check holds wherever a name is resolved.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Generator
+from typing import Any
+
+from werkzeug.wrappers import Request
+
+from p2pfs import errors
+from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
+from p2pfs.client.arguments import Ref, ref_text
+from p2pfs.client.reports import Status
+from p2pfs.client.rpc.calls import Answers
+from p2pfs.core.ipld.cid import begins_with_cid
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, may_be_bucket, split_name
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.common.node_client import NodeClient, Resolved
+from p2pfs.gateway.s3 import policies
+from p2pfs.gateway.s3.policy_context import HEADER_KEYS, decide_for, global_value
+from p2pfs.gateway.s3.rows import Bucket, to_bucket, to_object
+
+PAGE = 200
+
+
+class GuardedNode(NodeClient):
+    """The node's client for one request. A caller with a token is not restricted."""
+
+    def __init__(self, node: NodeClient, request: Request, is_anonymous: Callable[[], bool]) -> None:
+        vars(self).update(vars(node))  # shares its connections and caches
+        self._request = request
+        self._is_anonymous = functools.cache(is_anonymous)
+        self._buckets: dict[str, Bucket | None] = {}
+
+    def resolve(self, ref: str) -> Resolved:
+        """Raises Forbidden, also for a missing object, so that keys cannot be probed."""
+        if not self._is_guarded(ref):
+            return super().resolve(ref)
+        try:
+            found = super().resolve(ref)
+        except errors.P2pfsError:
+            self._need("GetObject", ref)
+            raise
+        if found.is_object:
+            self._need("GetObject", ref)
+        return found
+
+    def stat(self, ref: Ref) -> Stat:
+        """Raises Forbidden."""
+        if self._may_be_object(ref_text(ref)):
+            self._need("GetObject", ref_text(ref))
+        return super().stat(ref)
+
+    def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
+        """Raises Forbidden."""
+        if self._may_be_object(ref_text(ref)):
+            self._need("GetObject", ref_text(ref))
+        return super().explain(ref)
+
+    def ls(self, ref: Ref) -> Answers[Entry, bytes]:
+        """An entry's CID gives access to its content, so objects that may not be read are left out."""
+        entries = super().ls(ref)
+        if not self._may_be_object(ref_text(ref)):
+            return entries
+        self._need("ListBucket", ref_text(ref))
+        bucket = split_name(ref_text(ref))[0]
+
+        def readable() -> Generator[Entry, None, bytes]:
+            yield from (it for it in entries if self._allows("GetObject", bucket, it.name))
+            return entries.end
+
+        return Answers(readable())
+
+    def transfers(self) -> list[Transfer]:
+        """Without names if any bucket is restricted: an S3 download is named by the object's CID."""
+        found = super().transfers()
+        if found and self._is_anonymous() and self._has_restricted_bucket():
+            return [it._replace(name="") for it in found]
+        return found
+
+    def status(self) -> Status:
+        """Without the names and CIDs of damaged objects in restricted buckets."""
+        found = super().status()
+        if not found.lost_pins or not self._is_anonymous():
+            return found
+        return found._replace(lost_pins=[
+            it for it in found.lost_pins if not _is_restricted(self._bucket(it.name.partition("/")[0]))
+        ])
+
+    def may_show(self, name: str) -> bool:
+        """May a listing contain this name and its CID?"""
+        if not name.startswith(SCHEME) or not self._is_anonymous():
+            return True
+        bucket, _, key = name.removeprefix(SCHEME).partition("/")
+        return self._allows("ListBucket", bucket, key) and self._allows("GetObject", bucket, key)
+
+    def _is_guarded(self, ref: str) -> bool:
+        return not begins_with_cid(ref) and self._is_anonymous()
+
+    def _may_be_object(self, ref: str) -> bool:
+        if not self._is_guarded(ref):
+            return False
+        try:
+            return super().resolve(ref).is_object or ref.startswith(SCHEME)
+        except errors.P2pfsError:
+            return True
+
+    def _need(self, action: str, ref: str) -> None:
+        bucket, _, key = ref.removeprefix(SCHEME).partition("/")
+        if not self._allows(action, bucket, key):
+            raise errors.Forbidden(f"the public access block or the policy of the bucket {bucket} denies anonymous "
+                                   f"s3:{action}; send a token")
+
+    def _allows(self, action: str, name: str, key: str) -> bool:
+        """`key` is the prefix of a listing."""
+        bucket = self._bucket(name)
+        if bucket is None:
+            return True
+
+        def context(condition_key: str) -> str | None:
+            if condition_key in HEADER_KEYS:
+                return self._request.headers.get(HEADER_KEYS[condition_key])
+            if action == "ListBucket" and condition_key == "s3:prefix":
+                return key
+            if action == "GetObject" and condition_key.startswith("s3:existingobjecttag/"):
+                row = self._row(RowKey(OBJECT, name, key))
+                return None if row is None else to_object(row).tags.get(condition_key.partition("/")[2])
+            return global_value(condition_key, self._request, "", self)
+
+        resource = name if action == "ListBucket" else f"{name}/{key}"
+        said = decide_for(self._request, bucket.policy, "", action, resource, context)
+        if not any(bucket.block.values()):
+            return said is not False
+        return bool(said) and not (bucket.block.get("RestrictPublicBuckets") and policies.is_public(bucket.policy))
+
+    def _bucket(self, name: str) -> Bucket | None:
+        if name not in self._buckets:
+            row = self._row(RowKey(BUCKET, "", name)) if may_be_bucket(name) else None
+            self._buckets[name] = None if row is None else to_bucket(row)
+        return self._buckets[name]
+
+    def _row(self, place: RowKey) -> Any:
+        # Looking up the name has just brought this node's replica up to date; and pins must not need a quorum.
+        return self.rows(places=[place], is_old_enough=True)["places"][0]
+
+    def _has_restricted_bucket(self) -> bool:
+        after = ""
+        while page := self.rows(after=RowKey(BUCKET, "", after), limit=PAGE, is_old_enough=True)["rows"]:
+            if any(map(_is_restricted, map(to_bucket, page))):
+                return True
+            after = to_bucket(page[-1]).name
+        return False
+
+
+def _is_restricted(bucket: Bucket | None) -> bool:
+    return bucket is not None and bool(bucket.policy or any(bucket.block.values()))

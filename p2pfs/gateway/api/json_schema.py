@@ -1,0 +1,73 @@
+"""JSON Schema of the tuples that nodes answer with, with the words that their source has for each field."""
+
+from __future__ import annotations
+
+import ast
+import functools
+import inspect
+import sys
+import types
+import typing
+from typing import Any
+
+from p2pfs.core.ipld.cid import CID
+
+PLAIN: dict[Any, dict[str, Any]] = {
+    str: {"type": "string"}, int: {"type": "integer"}, float: {"type": "number"}, bool: {"type": "boolean"},
+    CID: {"type": "string", "description": "a CID"},
+}
+
+
+def schema(hint: Any, named: dict[str, Any]) -> dict[str, Any]:
+    """The schema of a type; those of tuples go into `named`, by their names."""
+    if hint in PLAIN:
+        return PLAIN[hint]
+    origin, inner = typing.get_origin(hint), typing.get_args(hint)
+    if origin is list:
+        return {"type": "array", "items": schema(inner[0], named)}
+    if origin is dict:
+        return {"type": "object", "additionalProperties": schema(inner[1], named)}
+    if origin is types.UnionType:
+        return {"anyOf": [schema(inner[0], named), {"type": "null"}]}
+    name = hint.__name__
+    if name not in named:
+        named[name] = {}  # for one that has itself inside
+        told = _told(hint)
+        fields = {field: schema(kind, named) for field, kind in typing.get_type_hints(hint).items()}
+        named[name] = {
+            "type": "object", "description": inspect.cleandoc(hint.__doc__ or ""), "required": list(fields),
+            "properties": {field: with_words(found, told.get(field)) for field, found in fields.items()},
+        }
+    return {"$ref": f"#/components/schemas/{name}"}
+
+
+def with_words(found: dict[str, Any], words: str | None) -> dict[str, Any]:
+    """The schema, saying what it is."""
+    return found if words is None else {**found, "description": words}
+
+
+def _told(shape: type) -> dict[str, str]:
+    """The text below each field."""
+    found: dict[str, str] = {}
+    for cls in reversed(shape.__mro__):
+        if cls.__module__.startswith("p2pfs."):
+            found |= _texts(cls.__module__).get(cls.__name__, {})
+    return found
+
+
+@functools.cache
+def _texts(module: str) -> dict[str, dict[str, str]]:
+    """Class, field, text."""
+    try:
+        tree = ast.parse(inspect.getsource(sys.modules[module]))
+    except OSError:  # installed without its source
+        return {}
+    return {
+        cls.name: {
+            field.target.id: inspect.cleandoc(text.value.value)
+            for field, text in zip(cls.body, cls.body[1:], strict=False)
+            if isinstance(field, ast.AnnAssign) and isinstance(field.target, ast.Name) and isinstance(text, ast.Expr)
+            and isinstance(text.value, ast.Constant) and isinstance(text.value.value, str)
+        }
+        for cls in tree.body if isinstance(cls, ast.ClassDef)
+    }

@@ -1,0 +1,131 @@
+"""The table of routes for programs, as OpenAPI 3.1, and for people, as a page that needs nothing from elsewhere."""
+
+from __future__ import annotations
+
+import functools
+import html
+import json
+from http import HTTPStatus
+from typing import Any
+
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.gateway.api.json_schema import schema
+from p2pfs.gateway.api.table import Parameter, Route, Stream
+
+POLICY = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
+BINARY = {"type": "string", "format": "binary"}
+ERROR = {
+    "type": "object", "required": ["error", "message"],
+    "properties": {
+        "error": {"type": "string", "description": "a word of docs/PROTOCOL.md, section 8"},
+        "message": {"type": "string", "description": "what happened, to what, and what to do about it"},
+    },
+}
+PAGE = """\
+<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">
+<title>p2pfs: API</title>
+<style>body{{font:16px/1.5 system-ui,sans-serif;max-width:70rem;margin:2rem auto;padding:0 1rem}}
+table{{border-collapse:collapse}}
+td,th{{border-bottom:1px solid #8886;padding:.3rem .6rem;text-align:left;vertical-align:top}}
+@media(prefers-color-scheme:dark){{body{{background:#111;color:#ddd}}}}</style>
+<h1>p2pfs: API</h1>
+<p>Send <code>Authorization: Bearer TOKEN</code>; <code>p2pfs-cli token --role=store</code> prints a token. A name or
+REF in a path may have slashes; other characters are percent-encoded. Errors are JSON:
+<code>{{"error": WORD, "message": TEXT}}</code>.
+<a href="openapi.json">openapi.json</a> has all shapes.
+<table><tr><th>request<th>role<th>what it does{rows}</table></html>
+"""
+
+
+def role_for(needs: Right) -> str:
+    """The least role that may."""
+    return next(name for name, rights in ROLES.items() if needs in rights)
+
+
+@functools.cache
+def page(routes: tuple[Route, ...]) -> tuple[str, str]:
+    """For people."""
+    rows = "".join(
+        f"\n<tr><td><code>{route.method} /api/v1/{html.escape(route.path)}</code><td>{role_for(route.needs)}"
+        f"<td>{html.escape(route.summary)}" + "".join(
+            f"<br><code>{html.escape(name)}</code> {html.escape(text)}" for name, text in options(route)
+        )
+        for route in routes
+    )
+    return PAGE.format(rows=rows), "text/html; charset=utf-8"
+
+
+def options(route: Route) -> list[tuple[str, str]]:
+    """What can be given with a request, and what it does."""
+    return [*((f"?{one.name}=", one.summary) for one in route.parameters), *((f"{a}:", b) for a, b in route.headers)]
+
+
+@functools.cache
+def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
+    """For programs."""
+    named: dict[str, Any] = {"Error": ERROR}
+    paths: dict[str, dict[str, Any]] = {}
+    for route in routes:
+        paths.setdefault(f"/{route.path}", {})[route.method.lower()] = _operation(route, named)
+    return json.dumps({
+        "openapi": "3.1.0",
+        "info": {"title": "p2pfs", "version": "1", "description": "A content-addressed file store."},
+        "servers": [{"url": "/api/v1"}],
+        "security": [{"token": []}],
+        "paths": paths,
+        "components": {
+            "schemas": named,
+            "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "description": "p2pfs-cli token"}},
+        },
+    }, indent=1), "application/json"
+
+
+def _operation(route: Route, named: dict[str, Any]) -> dict[str, Any]:
+    word = [{
+        "name": route.word, "in": "path", "required": True, "schema": {"type": "string", "minLength": 1},
+        "description": "a pin's name" + ("" if route.word == "name" else "; to find it also CID, CID/path, sha256:HEX"),
+    }] if route.word else []
+    operation = {
+        "operationId": f"{route.method.lower()}_{route.first}", "summary": route.summary,
+        "description": f"For tokens of the role {role_for(route.needs)} and those above.",
+        "parameters": [*word, *map(_parameter, route.parameters), *(
+            {"name": name, "in": "header", "schema": {"type": "string"}, "description": text}
+            for name, text in route.headers
+        )],
+        "responses": {
+            **{
+                str(status): {"description": HTTPStatus(status).phrase, "content": _content(route.gives, named)}
+                for status in (route.status, *route.also)
+            },
+            "default": {"description": "not done", "content": {
+                "application/json": {"schema": {"$ref": "#/components/schemas/Error"}},
+            }},
+        },
+    }
+    if route.takes:
+        # Not required: to HTTP an empty file is no body.
+        operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.takes}}
+    return operation
+
+
+def _parameter(one: Parameter) -> dict[str, Any]:
+    kind: dict[str, Any] = {"type": {str: "string", int: "integer", bool: "boolean"}[one.kind]}
+    if one.kind is int:
+        kind |= {"minimum": one.least} | ({} if one.most is None else {"maximum": one.most})
+    if one.pattern is not None:
+        kind["pattern"] = f"^{one.pattern}$"
+    if one.choices:
+        kind["enum"] = list(one.choices)
+    return {"name": one.name, "in": "query", "schema": kind, "description": one.summary}
+
+
+def _content(gives: Any, named: dict[str, Any]) -> dict[str, Any]:
+    if isinstance(gives, str):
+        return {gives: {"schema": BINARY}}
+    if not isinstance(gives, Stream):
+        return {"application/json": {"schema": schema(gives, named)}}
+    rows = {"type": "array", "items": schema(gives.row, named)}
+    if gives.end is None:
+        return {"application/json": {"schema": rows}}
+    with_rows = {"type": "object", "required": [gives.rows], "properties": {gives.rows: rows}}
+    return {"application/json": {"schema": {"allOf": [with_rows, schema(gives.end, named)]}}}

@@ -1,0 +1,165 @@
+"""What comes with a request: its bytes as they come, what is checked before they count, and conditions on the name."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import contextlib
+import hashlib
+import re
+import time
+from collections.abc import Callable, Generator, Iterator
+from typing import Any
+
+from werkzeug.wrappers import Request
+
+from p2pfs import errors, green
+from p2pfs.core.protocol import wire
+from p2pfs.gateway.common.error_status import ConditionFailed
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http.conditional import Validators, failed_precondition
+from p2pfs.gateway.http.parser import Body
+
+PIECE_BYTES = 256 * 1024
+"""So much is worth a record of its own: what comes in such pieces is given on without a copy."""
+GATHER_S = 5.0
+"""What came in so long is given on."""
+STAY_S = 5.0
+DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
+"""In `Content-Digest` and `Repr-Digest` (RFC 9530)."""
+
+_claimed: set[str] = set()
+"""Names that somebody stores now who wants them to be new, or unchanged."""
+
+
+class Upload:
+    """A request's body as a file object.
+
+    Its end is only told when all is as it should be: a store that has no end leaves no pin.
+    """
+
+    def __init__(
+        self, body: Body, sha256: str | None = None, check: Callable[[], None] = lambda: None, content: Any = None
+    ) -> None:
+        """`check`: what has to hold at the end; it raises if it does not. `content` reads the body, if it is framed."""
+        self._input = body
+        self._content = content or self._input
+        self._wanted = sha256
+        self._digest = hashlib.sha256()
+        self._check = check
+
+    def read(self, size: int) -> bytes:
+        """Some bytes; none at the end. Raises Interrupted when the sender went away, Corrupt for another SHA-256."""
+        try:
+            gathered = self._gather(size)
+        except (OSError, ValueError) as error:
+            self._input.abandon()
+            raise errors.Interrupted(f"the body ended early, nothing was stored: {error}") from None
+        if self._wanted is not None:
+            self._digest.update(gathered)
+        if not gathered:
+            self._finish()
+        return gathered
+
+    def _gather(self, size: int) -> bytes:
+        gathered = bytearray()
+        end = time.monotonic() + GATHER_S
+        while len(gathered) < min(size, PIECE_BYTES) and time.monotonic() < end:
+            piece: bytes = self._content.read(size - len(gathered))
+            if not piece:
+                break
+            if not gathered and len(piece) >= PIECE_BYTES:
+                return piece
+            gathered += piece
+        return bytes(gathered)
+
+    def whole(self) -> bytes:
+        """All of it, for one that is small. Raises what `read` does."""
+        return b"".join(iter(lambda: self.read(wire.MAX_SMALL), b""))
+
+    def pieces(self, stay: Callable[[], None]) -> Generator[bytes, None, None]:
+        """All of it, as it comes; while nothing does, `stay` is called each STAY_S. Raises what `read` does."""
+        group = green.Group("upload")
+        reading = group.spawn("body", self._tried)
+        try:
+            while True:
+                reading.join(STAY_S)
+                if not reading.dead:
+                    stay()
+                    continue
+                piece = reading.value
+                if isinstance(piece, errors.P2pfsError):
+                    raise piece
+                if not piece:
+                    return
+                reading = group.spawn("body", self._tried)  # the next one comes while this one is sent
+                yield piece
+        finally:
+            if not reading.dead:
+                group.close()
+                self._input.abandon()
+
+    def _tried(self) -> bytes | errors.P2pfsError:
+        try:
+            return self.read(wire.MAX_PART)
+        except errors.P2pfsError as error:
+            return error
+
+    def _finish(self) -> None:
+        if self._wanted is not None and (found := self._digest.hexdigest()) != self._wanted:
+            raise errors.Corrupt(f"what came has the SHA-256 {found}, not {self._wanted}; nothing was stored")
+        self._check()
+
+
+def check_form(request: Request) -> None:
+    """Is there a body that is the file itself? Raises UsageError."""
+    headers = request.headers
+    if "Content-Length" not in headers and "Transfer-Encoding" not in headers:
+        raise errors.UsageError("the request has no body; curl -T FILE sends one")
+    if (request.mimetype or "").startswith("multipart/"):
+        raise errors.UsageError("send the file itself as the body (curl -T FILE), not a form with it")
+    if headers.get("Content-Encoding", "identity") != "identity" or "Content-Range" in headers:
+        raise errors.UsageError("send all of the file, and without Content-Encoding: what comes is kept as it comes")
+
+
+def wanted_sha256(request: Request, given: str | None) -> str | None:
+    """The SHA-256 that the sender says, in hex: a parameter or a header. Raises UsageError when there are two."""
+    found = {given.lower()} if given else set()
+    for name in ("Content-Digest", "Repr-Digest"):
+        for digest in DIGEST.findall(request.headers.get(name, "")):
+            with contextlib.suppress(binascii.Error):
+                found.add(base64.b64decode(digest).hex())
+    if len(found) > 1:
+        raise errors.UsageError(f"one body has one SHA-256, not {' and '.join(sorted(found))}")
+    return next(iter(found), None)
+
+
+@contextlib.contextmanager
+def holding(request: Request, node: NodeClient, name: str) -> Iterator[Callable[[], None]]:
+    """While the block runs, nobody else at this door stores under the name by a condition.
+
+    Gives what raises ConditionFailed when `If-Match` or `If-None-Match` does not hold any more.
+    """
+    if "If-Match" not in request.headers and "If-None-Match" not in request.headers:
+        yield lambda: None
+        return
+    if not name:
+        raise errors.UsageError("a condition is about a name, and there is none")
+
+    def check() -> None:
+        newest = next(iter(node.page(1, name=name).pins), None)
+        cid = "" if newest is None else str(newest.cid)
+        failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
+        if failed == "If-None-Match":
+            raise ConditionFailed(f"{name!r} is there already: {cid}")
+        if failed is not None:
+            raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which is not what If-Match says")
+
+    if name in _claimed:
+        raise ConditionFailed(f"somebody else stores {name!r} just now")
+    _claimed.add(name)
+    try:
+        check()
+        yield check
+    finally:
+        _claimed.discard(name)

@@ -1,0 +1,94 @@
+"""A tar that comes with a request, as a directory: what a browser sends of a folder that was dropped on it.
+
+Nothing is unpacked anywhere: entries go on to the node as they come. The node hears of the end only when all came.
+"""
+
+from __future__ import annotations
+
+import tarfile
+from typing import Any, cast
+
+from werkzeug.wrappers import Request
+
+from p2pfs import errors
+from p2pfs.client.answers import Stored
+from p2pfs.client.parsing import parse
+from p2pfs.client.rpc.request_stream import RequestStream
+from p2pfs.client.upload.send import SMALL_BYTES
+from p2pfs.core.protocol import wire
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.request_body import Upload
+
+MAX_DEPTH = 512
+PIECE_BYTES = 64 * 1024
+
+
+def store_folder(request: Request, node: NodeClient, name: str, role: str) -> Stored:
+    """Store it under a name. Raises UsageError for a tar that is none, or has what a directory cannot have."""
+    if not name:
+        raise errors.UsageError("name says what the folder is called")
+    upload = Upload(request.environ["wsgi.input"])
+    with node.storing({"name": name, "role": role}) as out:
+        out.record("DIR", b"-")
+        tree = _Tree(out)
+        try:
+            with tarfile.open(fileobj=cast(Any, upload), mode="r|", errorlevel=2) as tar:
+                for entry in tar:
+                    tree.add(tar, entry)
+        except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
+            raise errors.UsageError(f"the body is no whole tar: {error}") from None
+        while upload.read(PIECE_BYTES):
+            pass  # a tar ends before its file does; a sender who went away is noticed here
+        tree.leave(0)
+        out.record("END")
+        return parse(Stored, out.end())
+
+
+class _Tree:
+    """Where in the directory we are."""
+
+    def __init__(self, out: RequestStream) -> None:
+        self._out = out
+        self._at: list[str] = []
+
+    def add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
+        """An entry, and the directories on the way to it. Those of one directory have to follow each other."""
+        words = [word for word in entry.name.split("/") if word not in ("", ".")]
+        if ".." in words or entry.name.startswith("/") or len(words) > MAX_DEPTH:
+            raise errors.UsageError(f"{entry.name[:200]!r} is not inside the folder")
+        parents = words if entry.isdir() else words[:-1]
+        common = 0
+        while common < min(len(parents), len(self._at)) and parents[common] == self._at[common]:
+            common += 1
+        if not entry.isdir() or common < len(parents):
+            self.leave(common)
+        for word in parents[common:]:
+            self._out.gather("DIR", _encoded(word))
+            self._at.append(word)
+        if entry.issym():
+            self._out.gather("LINK", _encoded(words[-1]), body=_encoded(entry.linkname))
+        elif entry.isreg():
+            self._file(tar, entry, _encoded(words[-1]))
+        elif not entry.isdir():
+            raise errors.UsageError(f"{entry.name[:200]!r} is neither file, directory nor symbolic link")
+
+    def leave(self, depth: int) -> None:
+        """End the directories below this depth."""
+        for _ in self._at[depth:]:
+            self._out.gather("END")
+        del self._at[depth:]
+
+    def _file(self, tar: tarfile.TarFile, entry: tarfile.TarInfo, name: bytes) -> None:
+        file = tar.extractfile(entry)
+        assert file is not None
+        if entry.size <= SMALL_BYTES:
+            self._out.gather("SMALL", name, body=file.read())
+            return
+        self._out.record("FILE", name)
+        while piece := file.read(wire.MAX_PART):
+            self._out.record("PART", body=piece)
+        self._out.record("END")
+
+
+def _encoded(name: str) -> bytes:
+    return name.encode("utf-8", "surrogateescape")

@@ -1,0 +1,255 @@
+"""What clients send over a connection: the heads of requests, which httptools reads, and their bodies."""
+
+from __future__ import annotations
+
+import re
+import socket
+import time
+from typing import NamedTuple
+
+from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
+
+HEAD_S = 20.0
+"""For all of a request's head."""
+BODY_S = 60.0
+"""Until some more of a body."""
+MAX_HEAD_BYTES = 64 * 1024
+MAX_TARGET_BYTES = 8192
+MAX_FIELDS = 100
+MAX_LINE_BYTES = 1024
+"""Of a line between the chunks of a body."""
+READ_BYTES = 64 * 1024
+SKIPPED_BYTES = 64 * 1024
+"""So much of a refused body is read, to keep the connection; a longer one costs it."""
+_END = re.compile(rb"\n\r?\n")
+_NO_ASCII = re.compile(rb"[\x80-\xff]")
+_CHUNK = re.compile(rb"0*([0-9a-fA-F]{1,15})[ \t]*(?:;[\t -~\x80-\xff]*)?")
+_TRAILER = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+:[\t -~\x80-\xff]*")
+_HOST = re.compile(r"(?:\[[0-9A-Za-z:.%_~-]+\]|[0-9A-Za-z._~%!$&'()*+;=-]*)(?::[0-9]*)?")
+"""RFC 3986, 3.2.2, without the comma that joins repeated fields."""
+_ABSOLUTE = re.compile(r"https?://([^/?]+)/?(.*)", re.IGNORECASE)
+_SEPARATORS = {"cookie": "; "}
+
+
+class Head(NamedTuple):
+    """What stands before a request's body."""
+
+    method: str
+    target: str
+    """Path and query as they came; what was no ASCII is written with percent signs."""
+    version: str
+    """`1.1` or `1.0`."""
+    is_last: bool
+    """The client wants no other answer over this connection."""
+    fields: dict[str, str]
+    """By their names in lower case; what came several times is joined by commas."""
+
+
+class TargetTooLong(ValueError):
+    """Of a request."""
+
+
+class _Reading:
+    """What httptools tells while it reads."""
+
+    def __init__(self) -> None:
+        self.target = b""
+        self.fields: list[tuple[bytes, bytes]] = []
+
+    def on_url(self, url: bytes) -> None:
+        self.target += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self.fields.append((name, value))
+
+
+def parse_head(data: bytes) -> Head:
+    """Raises TargetTooLong, and ValueError for what is no head, or could be read in two ways."""
+    if not data.isascii():  # `curl` sends a path as it was typed
+        line, newline, rest = data.partition(b"\n")
+        data = _NO_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + newline + rest
+    reading = _Reading()
+    parser = HttpRequestParser(reading)
+    try:
+        parser.feed_data(data)
+    except HttpParserUpgrade:
+        pass  # who offers HTTP/2 takes HTTP/1.1, too
+    except HttpParserError as error:
+        raise ValueError(str(error)) from None
+    method, version = parser.get_method().decode(), parser.get_http_version()
+    if version not in ("1.0", "1.1") or method == "CONNECT":
+        raise ValueError(f"HTTP/1.1 is spoken here, not {method} in HTTP/{version}")
+    if len(reading.target) > MAX_TARGET_BYTES:
+        raise TargetTooLong(f"the address has {len(reading.target)} bytes, at most {MAX_TARGET_BYTES} are taken")
+    if len(reading.fields) > MAX_FIELDS:
+        raise ValueError(f"the head is too long: over {MAX_FIELDS} fields")
+    fields: dict[str, str] = {}
+    for raw_name, raw_value in reading.fields:
+        name, value = raw_name.decode("latin-1").lower(), raw_value.decode("latin-1").strip(" \t")
+        fields[name] = fields[name] + _SEPARATORS.get(name, ",") + value if name in fields else value
+    if fields.get("transfer-encoding", "chunked").lower() != "chunked":
+        raise ValueError("no other Transfer-Encoding than chunked is taken")
+    if version == "1.0" and "transfer-encoding" in fields:  # RFC 9112, 6.1
+        raise ValueError("HTTP/1.0 has no Transfer-Encoding")
+    if version == "1.1" and "host" not in fields:  # RFC 9112, 3.2
+        raise ValueError("the header Host is missing")
+    _check_host(fields.get("host", ""))
+    target = reading.target.decode("latin-1")
+    if not target.startswith("/"):
+        target = "/" if (method, target) == ("OPTIONS", "*") else _origin_form(target, fields)
+    options = fields.get("connection", "").lower().replace(",", " ").split()
+    is_last = "close" in options or (version == "1.0" and "keep-alive" not in options)
+    return Head(method, target, version, is_last, fields)
+
+
+def _check_host(host: str) -> None:
+    if not _HOST.fullmatch(host):
+        raise ValueError("the header Host is repeated or invalid")
+
+
+def _origin_form(target: str, fields: dict[str, str]) -> str:
+    """Path and query of `GET http://host/path`. Its host replaces the header Host (RFC 9112, 3.2.2)."""
+    found = _ABSOLUTE.fullmatch(target)
+    if found is None:
+        raise ValueError("the request's target is neither a path nor an http URL")
+    _check_host(found[1])
+    host = fields.get("host", "").lower()
+    if found[1].lower() not in (host, f"{host}:80", f"{host}:443"):  # else as it was signed
+        fields["host"] = found[1]
+    return f"/{found[2]}"
+
+
+class RequestReader:
+    """One direction of a connection. Raises OSError when nothing comes for too long."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._sock = sock
+        self._ahead = bytearray()
+        """What came and was not asked for yet."""
+
+    def wait(self, seconds: float) -> bool:
+        """Until something comes; False: the client is done."""
+        if not self._ahead:
+            self._sock.settimeout(seconds)
+            self._ahead += self._sock.recv(READ_BYTES)
+        return bool(self._ahead)
+
+    def head(self) -> Head:
+        """The next request's. Raises what `parse_head` does."""
+        ahead, start, end = self._ahead, 0, 0.0
+        while True:
+            while ahead.startswith((b"\r", b"\n")):  # some clients send a line more after a body
+                del ahead[:1]
+            if (found := _END.search(ahead, start)) is not None or len(ahead) > MAX_HEAD_BYTES:
+                break
+            start = max(0, len(ahead) - 2)
+            end = end or time.monotonic() + HEAD_S
+            if (left_s := end - time.monotonic()) <= 0:
+                raise TimeoutError("no whole head came in time")
+            self._sock.settimeout(left_s)
+            if not (piece := self._sock.recv(READ_BYTES)):
+                raise ConnectionError("the client went away within a head")
+            ahead += piece
+        if found is None or found.end() > MAX_HEAD_BYTES:
+            raise ValueError(f"the head is too long: over {MAX_HEAD_BYTES} bytes")
+        data = bytes(ahead[: found.end()])
+        del ahead[: found.end()]
+        self._sock.settimeout(BODY_S)
+        return parse_head(data)
+
+    def take(self, size: int) -> bytes:
+        """Some bytes. Raises ConnectionError when no more come."""
+        if ahead := self._ahead:
+            piece = bytes(ahead[:size])
+            del ahead[:size]
+        else:
+            self._sock.settimeout(BODY_S)
+            piece = self._sock.recv(size)
+        if not piece:
+            raise ConnectionError("the client went away within a body")
+        return piece
+
+    def line(self) -> bytes:
+        """Up to CRLF, which is left out. Raises ValueError for a long line, and for a bare LF (RFC 9112, 7.1)."""
+        line = b""
+        while not line.endswith(b"\n"):
+            stop = self._ahead.find(b"\n") + 1
+            line += self.take(stop or max(1, len(self._ahead)))
+            if len(line) > MAX_LINE_BYTES:
+                raise ValueError("the body is not in chunks")
+        if not line.endswith(b"\r\n"):
+            raise ValueError("a line of the chunked body does not end in CRLF")
+        return line[:-2]
+
+    def proceed(self) -> None:
+        """Tell the client, who asked first, to send the body."""
+        self._sock.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+
+class Body:
+    """A request's body, as WSGI wants it."""
+
+    def __init__(self, incoming: RequestReader, head: Head) -> None:
+        self._incoming = incoming
+        self._is_chunked = "transfer-encoding" in head.fields
+        self._left = int(head.fields.get("content-length") or 0)
+        """Of the body, or of this chunk."""
+        self.is_over = not self._is_chunked and not self._left
+        # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
+        self._is_awaited = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
+        self._is_abandoned = False
+        if self.is_over:  # botocore 1.43 misreads its next response unless it gets 100 Continue for an empty body, too
+            self._proceed()
+
+    def _proceed(self) -> None:
+        if self._is_awaited:
+            self._is_awaited = False
+            self._incoming.proceed()
+
+    def read(self, size: int = -1) -> bytes:
+        """Some bytes, `size` at most; none: the end. A negative size: all that is left.
+
+        Raises OSError for a body that ends early, ValueError for one that is not in chunks as it says.
+        """
+        if size < 0:
+            return b"".join(iter(lambda: self.read(READ_BYTES), b""))
+        if self.is_over or not size:
+            return b""
+        self._proceed()
+        if not self._left and not self._begin_chunk():
+            return b""
+        piece = self._incoming.take(min(size, self._left))
+        self._left -= len(piece)
+        if not self._left:
+            if not self._is_chunked:
+                self.is_over = True
+            elif self._incoming.line():
+                raise ValueError("a chunk of the body is longer than it says")
+        return piece
+
+    def _begin_chunk(self) -> int:
+        found = _CHUNK.fullmatch(self._incoming.line())
+        if found is None:
+            raise ValueError("the body is not in chunks")
+        self._left = int(found[1], 16)
+        if not self._left:
+            for _ in range(MAX_FIELDS + 1):
+                if not (line := self._incoming.line()):
+                    break
+                if not _TRAILER.fullmatch(line):
+                    raise ValueError("what follows the last chunk is no header field")
+            else:
+                raise ValueError(f"over {MAX_FIELDS} fields behind the body")
+            self.is_over = True
+        return self._left
+
+    @property
+    def is_nearly_read(self) -> bool:
+        """Is there little enough left of it to read it away?"""
+        if self._is_abandoned or self._is_awaited or self._is_chunked:
+            return self.is_over and not self._is_abandoned
+        return self._left <= SKIPPED_BYTES
+
+    def abandon(self) -> None:
+        """Who read it was stopped in the middle: nobody can tell where it ends, so the connection has to."""
+        self._is_abandoned = True

@@ -1,0 +1,298 @@
+"""The HTTP/1.1 server of the doors: a greenlet for each connection, patience that follows progress, and refusals that
+keep a connection in step.
+
+gevent.pywsgi takes as long again for a small answer, and needs corrections in seven places. An ASGI server would be
+another runtime.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import re
+import socket
+import ssl
+import struct
+import sys
+import time
+from collections.abc import Callable, Iterable
+from typing import Any
+from urllib.parse import quote, unquote_to_bytes
+
+from werkzeug.http import http_date
+
+from p2pfs import green
+from p2pfs.gateway.http import metrics
+from p2pfs.gateway.http.parser import READ_BYTES, Body, Head, RequestReader, TargetTooLong
+from p2pfs.gateway.http.proxies import Proxies
+from p2pfs.gateway.http.streaming import Content, send
+
+log = logging.getLogger(__name__)
+
+IDLE_S = 75.0
+"""Until the first byte of the next request."""
+HANDSHAKE_S = 10.0
+GRACE_S = 10.0
+"""For requests in work when the node stops."""
+MAX_CONNECTIONS = 4096
+LINGER_S = 2.0
+"""So long what a client still sends is thrown away, so that it gets to read our answer."""
+ACCEPT_PAUSE_S = 0.1
+"""After a connection could not be accepted, for want of descriptors say."""
+FIELDS = "p2pfs.fields"
+"""Where WSGI's environment has the header fields; it leaves out those with an underscore."""
+_BAD = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
+_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+
+Headers = list[tuple[str, str]]
+Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
+
+
+class HttpServer:
+    """Serves an application on a socket that listens."""
+
+    def __init__(self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None) -> None:
+        self.application = application
+        self.idle: set[socket.socket] = set()
+        """Connections without a request in work."""
+        self.is_finishing = False
+        self.proxies = Proxies()
+        self._listener = listener
+        self._tls = tls
+        self._group = green.Group("http")
+        self._seats = green.Semaphore(MAX_CONNECTIONS)
+        host, port = listener.getsockname()[:2]
+        self.environ = {
+            "SERVER_NAME": host, "SERVER_PORT": str(port), "SCRIPT_NAME": "", "wsgi.version": (1, 0),
+            "wsgi.url_scheme": "http" if tls is None else "https", "wsgi.errors": sys.stderr,
+            "wsgi.multithread": False, "wsgi.multiprocess": False, "wsgi.run_once": False,
+            "wsgi.input_terminated": True,
+        }
+        """What WSGI says of every request."""
+
+    def start(self) -> None:
+        """Begin to accept."""
+        self._accepting = self._group.supervise("accept", self._accept)
+
+    def _accept(self) -> None:
+        while True:
+            self._seats.acquire()
+            try:
+                sock, address = self._listener.accept()
+            except OSError as error:
+                self._seats.release()
+                log.warning("cannot accept a connection: %s", error)
+                green.sleep(ACCEPT_PAUSE_S)
+                continue
+            self._group.spawn("connection", self._serve, sock, address)
+            green.sleep(0)  # whoever is served comes first
+
+    def _serve(self, sock: socket.socket, address: Any) -> None:
+        try:
+            if self._tls is not None:
+                sock.settimeout(HANDSHAKE_S)
+                sock = self._tls.wrap_socket(sock, server_side=True)
+            HttpConnection(self, sock, address).run()
+        except OSError as error:
+            log.debug("%s is gone: %s", address, error)
+        finally:
+            sock.close()
+            self._seats.release()
+
+    def finish(self) -> None:
+        """Accept no more, and let requests in work end for a while."""
+        self.is_finishing = True
+        self._accepting.kill()
+        self._listener.close()
+        for sock in list(self.idle):
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+        self._group.join(GRACE_S)
+        self._group.close()
+
+
+class HttpConnection:
+    """One client's: requests, one after the other, until either side has enough."""
+
+    def __init__(self, server: HttpServer, sock: socket.socket, address: Any) -> None:
+        self._server = server
+        self._sock = sock
+        self._incoming = RequestReader(sock)
+        self._client = address[0] if address else ""
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def run(self) -> None:
+        """Until the end. Raises OSError."""
+        while self._is_next() and self._answer_next():
+            pass
+
+    def _is_next(self) -> bool:
+        idle = self._server.idle
+        idle.add(self._sock)
+        try:
+            return not self._server.is_finishing and self._incoming.wait(IDLE_S)
+        finally:
+            idle.discard(self._sock)
+
+    def _answer_next(self) -> bool:
+        """False: it was the last one."""
+        try:
+            head = self._incoming.head()
+        except ValueError as error:
+            log.debug("%s sent what is no request: %s", self._client, error)
+            status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
+            send(self._sock, _BAD.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
+            self._linger()
+            return False
+        body = Body(self._incoming, head)
+        answer = ResponseWriter(self._sock, head, body)
+        environ = self._environ(head, body)
+        try:
+            answer.give(self._server.application(environ, answer.start))
+        except BaseException as error:
+            answer.fail(error)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            metrics.sent(environ, answer.sent)
+            log.debug("%s: %s", self._client, answer)
+        if not answer.is_last:
+            if body.is_over:
+                return True
+            with contextlib.suppress(ValueError):
+                body.read()
+                return True
+        if not body.is_nearly_read:
+            self._linger()
+        return False
+
+    def _environ(self, head: Head, body: Body) -> dict[str, Any]:
+        """WSGI's, with path and query as they came (RAW_URI), and the header fields with all their letters (FIELDS)."""
+        path, _, query = head.target.partition("?")
+        environ = {
+            **self._server.environ, "REQUEST_METHOD": head.method, "SERVER_PROTOCOL": f"HTTP/{head.version}",
+            "PATH_INFO": unquote_to_bytes(path).decode("latin-1"), "QUERY_STRING": query, "RAW_URI": head.target,
+            FIELDS: head.fields, "wsgi.input": body, **self._server.proxies.origin(self._client, head.fields),
+        }
+        for name, value in head.fields.items():
+            if key := _key_of(name):
+                environ[key] = value
+        return environ
+
+    def _linger(self) -> None:
+        end = time.monotonic() + LINGER_S
+        with contextlib.suppress(OSError, ValueError):
+            self._sock.shutdown(socket.SHUT_WR)
+            while (left_s := end - time.monotonic()) > 0:
+                self._sock.settimeout(left_s)
+                if not self._sock.recv(READ_BYTES):
+                    return
+
+
+class ResponseWriter:
+    """What goes back for one request."""
+
+    def __init__(self, sock: socket.socket, head: Head, body: Body) -> None:
+        self._sock = sock
+        self._head = head
+        self._body = body
+        self._begin = b""
+        """The answer's own head, until it is sent."""
+        self._has_body = self._is_chunked = False
+        self._status = self._length = ""
+        self.is_last = head.is_last
+        self.sent = 0
+        """Bytes."""
+
+    def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
+        """WSGI's start_response."""
+        told = {name.lower(): value for name, value in headers}
+        self._status, self._length = status, told.get("content-length", "")
+        self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
+        lines = [f"HTTP/1.1 {status}", *[f"{_field_name(name)}: {_field_value(value)}" for name, value in headers]]
+        if "date" not in told:
+            lines.append(f"Date: {_date(int(time.time()))}")
+        if self._has_body and not self._length:
+            self._is_chunked = self._head.version == "1.1"
+            self.is_last |= not self._is_chunked
+            lines += ["Transfer-Encoding: chunked"] * self._is_chunked
+        if not self._body.is_nearly_read:  # the client is asked to come again by another connection
+            self.is_last = True
+        if self.is_last or self._head.version == "1.0":
+            lines.append(f"Connection: {'close' if self.is_last else 'keep-alive'}")
+        self._begin = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
+
+    def give(self, result: Iterable[bytes]) -> None:
+        """Send what the application gave. Raises OSError, and what the application does."""
+        try:
+            if isinstance(result, Content) and self._has_body:
+                self._send(b"", is_begin=self._length != "0")
+                self.sent += result.pour(self._sock)
+            else:
+                self._give_pieces(result if self._has_body else ())
+        finally:
+            if (close := getattr(result, "close", None)) is not None:
+                close()
+
+    def _give_pieces(self, pieces: Iterable[bytes]) -> None:
+        for piece in pieces:
+            if piece:
+                self._send(b"%x\r\n%b\r\n" % (len(piece), piece) if self._is_chunked else piece)
+        if self._is_chunked or self._begin:
+            self._send(b"0\r\n\r\n" if self._is_chunked else b"")
+
+    def _send(self, data: bytes, is_begin: bool = False) -> None:
+        """A head and what comes first leave together."""
+        begin, self._begin = self._begin, b""
+        send(self._sock, begin + data if begin else data, is_begin)
+        self.sent += len(begin) + len(data)
+
+    def __str__(self) -> str:
+        """For the log: without the query, which may have a token in it."""
+        return f"{self._head.method} {self._head.target[:200].partition('?')[0]} {self._status} {self.sent} bytes"
+
+    def fail(self, error: BaseException) -> None:
+        """An answer that ends in its middle must not look whole."""
+        self.is_last = True
+        if self.sent:
+            log.info("%s: an answer was cut off: %s", self, error)
+            with contextlib.suppress(OSError):
+                self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # a reset
+        else:
+            log.error("%s failed", self, exc_info=error)
+            self.start("500 Internal Server Error", [("Content-Length", "0")])
+            with contextlib.suppress(OSError):
+                self._send(b"")
+
+
+@functools.lru_cache(256)
+def _field_name(name: str) -> str:
+    """A token (RFC 9110, 5.1), whatever the application gave."""
+    return name if _NAME.fullmatch(name) else quote(name, safe="", errors="replace") or "-"
+
+
+def _field_value(value: str) -> str:
+    """Control characters become spaces (RFC 9110, 5.5). Text that Latin-1 cannot encode is sent as UTF-8."""
+    if value.isascii() and value.isprintable():
+        return value
+    value = _CONTROL.sub(" ", value)
+    return value if max(value) <= "\xff" else value.encode("utf-8", "replace").decode("latin-1")
+
+
+@functools.lru_cache(256)
+def _key_of(name: str) -> str:
+    """What WSGI calls a field; empty: two fields would be called so."""
+    key = name.upper().replace("-", "_")
+    return "" if "_" in name else key if name in ("content-type", "content-length") else f"HTTP_{key}"
+
+
+@functools.lru_cache(4)
+def _date(at_s: int) -> str:
+    return http_date(at_s)
+
+
+def tls_context() -> ssl.SSLContext:
+    """For HTTPS; its certificate is still to come."""
+    return ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

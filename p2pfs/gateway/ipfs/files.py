@@ -1,0 +1,78 @@
+"""Bytes of a file or a block, all of them or ranges."""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from werkzeug.wrappers import Request, Response
+
+from p2pfs import errors
+from p2pfs.gateway.http.conditional import Stretch, Validators, range_header
+from p2pfs.gateway.http.streaming import Content, Made, Pieces, Read
+from p2pfs.gateway.ipfs import file_names, ranges
+
+
+def answer(request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str) -> Response:
+    """The bytes that `read` gives, or the ranges of them that the request wants.
+
+    A `content_type` that is a function reads the beginning of the file. Ranges that lie elsewhere go without a type.
+    """
+    # Ranges are defined for GET alone (RFC 9110, 14.2).
+    header = range_header(request.headers, Validators(etag)) if request.method == "GET" else None
+    try:
+        wanted = None if header is None else ranges.parse(header, size)
+    except errors.UsageError as error:
+        refused = Response(f"{error}\n", 416, content_type="text/plain; charset=utf-8")
+        refused.headers["Content-Range"] = f"bytes */{size}"
+        return refused
+    if not isinstance(content_type, str):
+        content_type = content_type() if wanted is None else _type_of_ranges(content_type, wanted)
+    if wanted is None:
+        response = _whole(read, Stretch(0, size), 200, content_type)
+    elif len(wanted) == 1:
+        response = _whole(read, wanted[0], 206, content_type)
+        response.headers["Content-Range"] = wanted[0].content_range(size)
+    else:
+        response = _several(read, wanted, size, content_type)
+    response.headers["Accept-Ranges"] = "bytes"
+    return response
+
+
+def _type_of_ranges(sniff: Callable[[], str], wanted: list[Stretch]) -> str:
+    if min(wanted).start < file_names.LOOK_BYTES:
+        with contextlib.suppress(errors.P2pfsError):  # the block that cannot be read may be outside of the ranges
+            return sniff()
+    return ""
+
+
+def _whole(read: Read, stretch: Stretch, status: int, content_type: str) -> Response:
+    length = stretch.stop - stretch.start
+    response = Response(
+        Content(read, stretch.start, length), status, content_type=content_type, direct_passthrough=True
+    )
+    response.content_length = length
+    if not content_type:
+        del response.headers["Content-Type"]
+    return response
+
+
+def _several(read: Read, wanted: list[Stretch], size: int, content_type: str) -> Response:
+    """Ranges one after the other, each with a head of its own (RFC 9110, 14.6)."""
+    boundary = secrets.token_hex(16)
+    common = f"\r\n--{boundary}\r\n" + (f"Content-Type: {content_type}\r\n" if content_type else "")
+    heads = [f"{common}Content-Range: {stretch.content_range(size)}\r\n\r\n".encode() for stretch in wanted]
+    end = f"\r\n--{boundary}--\r\n".encode()
+
+    def pieces() -> Iterator[Made | Content]:
+        for head, (start, stop) in zip(heads, wanted, strict=True):
+            yield partial(bytes, head)
+            yield Content(read, start, stop - start)
+        yield partial(bytes, end)
+
+    response = Response(Pieces(pieces(), is_chunked=False), 206, direct_passthrough=True)
+    response.content_type = f"multipart/byteranges; boundary={boundary}"
+    response.content_length = sum(map(len, heads)) + sum(stop - start for start, stop in wanted) + len(end)
+    return response

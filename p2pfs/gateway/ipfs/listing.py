@@ -1,0 +1,142 @@
+"""A folder as a page."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import partial
+from html import escape
+from itertools import chain, islice
+from urllib.parse import quote
+
+from p2pfs import errors
+from p2pfs.client.answers import Entry
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.branch import Load, fetch
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import matches
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.ipfs import blocks
+from p2pfs.gateway.ipfs.content_path import ContentPath, escaped
+from p2pfs.gateway.ipfs.file_names import shown
+from p2pfs.gateway.ipfs.pages import STYLE, page
+
+ROWS = 1000
+"""Entries on one page."""
+SORTED_MOST = 20_000
+"""A folder with more is shown as it is stored: large ones are stored by hash."""
+VERSION = hashlib.sha256(f"1{STYLE}".encode()).hexdigest()[:8]
+"""Changes with the look of the page, and so with its ETag."""
+MAX_UNKNOWN = 3
+"""After so many entries whose blocks cannot be had no other is looked at: each may take seconds."""
+_ICONS = {"directory": "\U0001f4c1", "file": "\U0001f4c4", "symlink": "\U0001f517"}
+
+
+def number(text: str | None) -> int:
+    """The parameter `page`, from 1. Raises UsageError."""
+    if text is None:
+        return 1
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
+        raise errors.UsageError(f"page={text[:40]!r} is no page; they begin at 1")
+    return int(text)
+
+
+def etag(cid: CID, number: int) -> str:
+    """That of a page."""
+    return f"DirIndex-{VERSION}.{number}_CID-{cid}"
+
+
+def render(node: NodeClient, cid: CID, address: ContentPath, number: int) -> bytes:
+    """One page of what is in a folder. Raises NotFound for one after the last."""
+    rows, is_last = _rows(node, cid, number)
+    if not rows and number > 1:
+        raise errors.NotFound(f"the folder has no page {number}")
+    here = address.path
+    title = "/".join((address.base, *address.names))
+    parts = [f"<h1>Index of {breadcrumbs(address)}</h1>\n", _summary(rows, number, is_last), "<table>\n"]
+    if address.names:
+        parts.append(f'<tr><td data-icon="\u2b11"><a href="{here}/..">..</a></td><td></td><td></td></tr>\n')
+    parts += [_row(here, entry) for entry in rows]
+    parts.append("</table>\n")
+    return page(f"Index of {shown(title)}", "".join(parts))
+
+
+def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
+    """The entries of a page, and whether it is the last one. Only those are looked into."""
+    load = partial(blocks.load, node)
+    entries = dag.entries(load, cid)
+    head = list(islice(entries, SORTED_MOST + 1))
+    if len(head) <= SORTED_MOST:
+        head.sort(key=lambda entry: (entry.name.lower(), entry.name))
+    first = (number - 1) * ROWS
+    found = list(islice(chain(head, entries), first, first + ROWS + 1))
+    unknown = 0
+    rows = []
+    for entry in found[:ROWS]:
+        row = Entry(entry.name.decode("utf-8", "surrogateescape"), entry.cid, "", None)
+        if unknown < MAX_UNKNOWN:
+            try:
+                row = _look(load, row, entry.tsize)
+            except errors.P2pfsError:
+                unknown += 1  # the others can be opened still
+        rows.append(row)
+    if number == 1 and len(found) <= ROWS:
+        rows.sort(key=lambda row: row.type != "directory")
+    return rows, len(found) <= ROWS
+
+
+def _look(load: Load, row: Entry, tsize: int) -> Entry:
+    """What an entry is. A leaf has the size that its link says."""
+    if row.cid.is_leaf:
+        is_known = tsize or matches(row.cid.multihash, b"")  # some write no sizes
+        return row._replace(type="file", size=tsize if is_known else None)
+    block = fetch(load, row.cid)
+    kind = dag.kind(row.cid, block)
+    return row._replace(type=kind, size=dag.file_size(row.cid, block) if kind == "file" else None)
+
+
+def breadcrumbs(address: ContentPath) -> str:
+    """The way to it, each name a link."""
+    space, _, root = address.base[1:].partition("/")
+    link = address.base
+    parts = [f'/{space}/<a href="{link}">{escape(shown(root))}</a>']
+    for name in address.names:
+        link += f"/{escaped(name)}"
+        parts.append(f'<a href="{link}">{escape(shown(name))}</a>')
+    return "/".join(parts)
+
+
+def _summary(rows: list[Entry], number: int, is_last: bool) -> str:
+    if number == 1 and is_last:
+        size = sum(entry.size or 0 for entry in rows)
+        text = f"{len(rows)} {'entry' if len(rows) == 1 else 'entries'}"
+        text += f", {size_text(size)} in files" if size else ""
+    else:
+        text = f"page {number}"
+        text += f' · <a href="?page={number - 1}">previous</a>' if number > 1 else ""
+        text += "" if is_last else f' · <a href="?page={number + 1}">next</a>'
+    return f'<p>{text} · all of it as <a href="?format=tar">tar</a> or <a href="?format=car">car</a></p>\n'
+
+
+def _row(here: str, entry: Entry) -> str:
+    name, cid = entry.name, str(entry.cid)
+    link = f"{here}/{escaped(name)}" + "/" * (entry.type == "directory")
+    # Names beyond ASCII escaped twice, as Kubo does: its tests look for that, and `names.wished` knows it.
+    filename = escaped(name) if name.isascii() else quote(escaped(name), safe="")
+    size = "" if entry.size is None or entry.type != "file" else size_text(entry.size)
+    return (
+        f'<tr><td data-icon="{_ICONS.get(entry.type, "")}"><a href="{link}">{escape(shown(name))}</a></td>'
+        f'<td class="size">{size}</td><td class="cid"><a class="ipfs-hash" translate="no" '
+        f'href="/ipfs/{cid}?filename={filename}">{cid[:7]}\u2026{cid[-7:]}</a></td></tr>\n'
+    )
+
+
+def size_text(size: int) -> str:
+    """Bytes for people: 1.5 MiB."""
+    if size < 1024:
+        return f"{size} B"
+    value, unit = size / 1024, "KiB"
+    for larger in ("MiB", "GiB", "TiB", "PiB"):
+        if value < 1023.95:
+            break
+        value, unit = value / 1024, larger
+    return f"{value:.1f} {unit}" if value < 100 else f"{value:.0f} {unit}"

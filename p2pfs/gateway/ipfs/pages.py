@@ -1,0 +1,54 @@
+"""Pages that are made here: how they look, and refusals that people can read."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from html import escape
+
+from werkzeug.wrappers import Response
+
+from p2pfs import errors
+from p2pfs.gateway.common.error_status import refusal
+from p2pfs.gateway.ipfs.formats import wants_page
+
+STYLE = """
+:root{color-scheme:light dark;--line:#8883;--soft:#888;--link:#0b66c3}
+@media(prefers-color-scheme:dark){:root{--link:#6cb2ff}}
+body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:0 auto;padding:1.5rem 1rem}
+h1{font-size:1.1rem;font-weight:600;overflow-wrap:anywhere;margin:0 0 .5rem}
+a{color:var(--link);text-decoration:none;unicode-bidi:isolate}a:hover{text-decoration:underline}
+p{color:var(--soft);margin:.5rem 0 1rem}
+table{width:100%;border-collapse:collapse}
+td{padding:.35rem .5rem;border-top:1px solid var(--line);vertical-align:top}
+td:first-child{overflow-wrap:anywhere}td:first-child::before{content:attr(data-icon);margin-right:.5rem}
+td.size{text-align:right;white-space:nowrap}
+td.cid{font:.8rem/1.9 ui-monospace,monospace;white-space:nowrap;text-align:right}
+code{overflow-wrap:anywhere}ul{list-style:none;margin:0;padding-left:1.5rem}
+@media(max-width:40rem){td.cid{display:none}}
+"""
+_STYLE_HASH = base64.b64encode(hashlib.sha256(STYLE.encode()).digest()).decode()
+POLICY = f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; base-uri 'none'; form-action 'none'"
+"""Of our own pages: nothing in them runs or is fetched, whatever somebody called a file."""
+HTML = "text/html; charset=utf-8"
+
+
+def page(title: str, body: str) -> bytes:
+    """A whole page. `title` is text, `body` is HTML."""
+    return (
+        f'<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n<title>{escape(title)}</title>\n'
+        f'<meta name="viewport" content="width=device-width">\n<style>{STYLE}</style>\n</head>\n<body>\n{body}</body>\n'
+        "</html>\n"
+    ).encode("utf-8", "replace")
+
+
+def refuse(error: errors.P2pfsError, accept: str) -> Response:
+    """The answer to what went wrong: a page for browsers, a line of text for others."""
+    response = refusal(error)
+    if wants_page(accept):
+        title = response.status
+        response.data = page(title, f"<h1>{escape(title)}</h1>\n<p>{escape(str(error))}</p>\n")
+        response.content_type = HTML
+        response.headers["Content-Security-Policy"] = POLICY
+    response.headers["Cache-Control"] = "no-store"
+    return response

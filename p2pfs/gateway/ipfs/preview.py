@@ -1,0 +1,49 @@
+"""A document (dag-json, dag-cbor) as a page: what it says, with its links to follow."""
+
+from __future__ import annotations
+
+import base64
+import json
+from html import escape
+from typing import Any
+
+from p2pfs.core.ipld import dag_codecs
+from p2pfs.core.ipld.cid import CID
+from p2pfs.gateway.ipfs import listing
+from p2pfs.gateway.ipfs.content_path import ContentPath
+from p2pfs.gateway.ipfs.pages import page
+
+MAX_BYTES = 64 * 1024
+"""A larger document is given as it is: a browser saves it."""
+
+
+def etag(cid: CID) -> str:
+    """That of its page."""
+    return f"DagIndex-{listing.VERSION}_CID-{cid}"
+
+
+def render(cid: CID, block: bytes, address: ContentPath) -> bytes:
+    """The page. Raises Malformed."""
+    value, _ = dag_codecs.parse(cid, block)
+    return page(str(cid), (
+        f"<h1>{listing.breadcrumbs(address)}</h1>\n<p>{listing.size_text(len(block))} · "
+        f'<a href="?download=true">as it is stored</a> · all below it as <a href="?format=car">car</a></p>\n'
+        f"<code>{_written(value)}</code>\n"
+    ))
+
+
+def _written(value: Any) -> str:
+    """A value as dag-json, in HTML. Lists and maps in each other are so, too: spaces before each line would add up."""
+    if isinstance(value, CID):
+        return f'{{"/": "<a href="/ipfs/{value}">{value}</a>"}}'
+    if isinstance(value, bytes):
+        return f'{{"/": {{"bytes": "{base64.b64encode(value).decode().rstrip("=")}"}}}}'
+    if not value or not isinstance(value, (dict, list)):
+        return escape(json.dumps(value, ensure_ascii=False, default=str), quote=False)
+    is_map = isinstance(value, dict)
+    rows = []
+    for row in value:
+        name = f"{escape(json.dumps(str(row), ensure_ascii=False), quote=False)}: " if is_map else ""
+        rows.append(f"<li>{name}{_written(value[row] if is_map else row)}")
+    begin, end = "{}" if is_map else "[]"
+    return f"{begin}<ul>{','.join(rows)}</ul>{end}"

@@ -1,0 +1,93 @@
+"""The process behind the HTTP door. `p2pfs/node/gateway_process.py` starts it, gives it its orders, and has it end."""
+
+from __future__ import annotations
+
+import gc
+import json
+import logging
+import os
+import signal
+import socket
+import sys
+from typing import TYPE_CHECKING, Any
+
+from p2pfs import green, logs
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http.proxies import Proxies
+from p2pfs.gateway.http.server import HttpServer, tls_context
+from p2pfs.gateway.web.events import FEED
+
+if TYPE_CHECKING:
+    from p2pfs.gateway.router import Router
+    from p2pfs.gateway.s3.application import S3Application
+
+log = logging.getLogger(__name__)
+
+LISTENER_FD = 3
+
+
+def main() -> None:
+    """Serve until the node lets go of our standard input, then finish what is in work."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the node's: it tells us
+    leash = os.fdopen(0, "rb")
+    orders = _orders(leash.readline())
+    if orders is None:
+        sys.exit(0)  # the node was gone before it said anything
+    tls = tls_context() if orders["tls_cert"] else None
+    node = NodeClient(orders["control"])
+    site = _site(orders["section"], node)
+    server = HttpServer(socket.socket(fileno=LISTENER_FD), site, tls)
+
+    def obey(orders: dict[str, Any]) -> None:
+        logs.set_up(orders["log_level"], orders["log_format"])
+        site.obey(orders)
+        server.proxies = Proxies(orders.get("trusted_proxies", ()))  # an older node may start a newer process
+        if tls is not None:
+            try:
+                tls.load_cert_chain(orders["tls_cert"], orders["tls_key"])  # for handshakes from now on
+            except OSError as error:
+                log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)
+
+    def finish() -> None:
+        FEED.close()  # who looks at the dashboard would keep us for all of the grace
+        server.finish()
+
+    def end() -> None:
+        finish()
+        os._exit(0)  # the leash still holds: without this the process would stay, and let nobody in
+
+    def check_accepting() -> float:
+        # The node sees only whether this process lives.
+        if any(worker.name == "http/accept" for worker in green.failing_workers()):
+            end()
+        return 1.0
+
+    obey(orders)
+    gc.freeze()  # what is here by now stays: to look at it again takes 20 ms, in which nobody is served
+    server.start()
+    green.Group("process").loop("check", check_accepting)
+    green.on_signal(signal.SIGTERM, end)
+    while (changed := _orders(green.run_once("leash", leash.readline))) is not None:
+        obey(changed)
+    finish()
+    sys.exit(0)
+
+
+def _site(section: str, node: NodeClient) -> Router | S3Application:
+    """What is behind the door. Only that is imported."""
+    if section == "s3":
+        from p2pfs.gateway.s3.application import S3Application
+
+        return S3Application(node)
+    from p2pfs.gateway.router import Router
+
+    return Router(node)
+
+
+def _orders(line: bytes) -> dict[str, Any] | None:
+    """What the node wants; None: it let go."""
+    if not line.endswith(b"\n"):
+        return None
+    orders = json.loads(line)
+    assert isinstance(orders, dict)
+    return orders

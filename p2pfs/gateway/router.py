@@ -1,0 +1,104 @@
+"""What is behind the door: a row for each room, the first whose path fits. What all answers have in common is here."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
+
+from werkzeug.exceptions import HTTPException
+from werkzeug.wrappers import Request, Response
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway import api
+from p2pfs.gateway.common.authentication import Authenticator
+from p2pfs.gateway.common.error_status import refusal
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.common.response_cache import ResponseCache
+from p2pfs.gateway.http import metrics
+from p2pfs.gateway.ipfs import handler as ipfs
+from p2pfs.gateway.web import assets, dashboard, events, login, probes
+
+log = logging.getLogger(__name__)
+
+
+class Mount(NamedTuple):
+    """Whatever begins with a path."""
+
+    path: str
+    name: str
+    """For the metrics."""
+    needs: Right
+    """Of everybody who comes here; a room may ask for more."""
+    answer: Callable[[RequestContext], Response]
+
+
+NOTHING = Right(0)
+ROOMS = (
+    Mount("/ipfs/", "ipfs", NOTHING, ipfs.answer),
+    Mount("/pins/", "pins", NOTHING, ipfs.answer_pin),
+    Mount("/api/", "api", NOTHING, api.answer),
+    Mount("/login", "login", NOTHING, login.login),
+    Mount("/logout", "login", NOTHING, login.logout),
+    Mount("/metrics", "metrics", NOTHING, probes.metrics),
+    Mount("/healthz", "health", NOTHING, probes.healthz),
+    Mount("/readyz", "health", NOTHING, probes.readyz),
+    Mount("/events", "events", Right.READ, events.answer),
+    Mount("/dashboard/", "dashboard", Right.READ, dashboard.answer),
+    Mount("/pages/", "pages", NOTHING, assets.answer),
+    Mount("/", "pages", NOTHING, assets.home),
+)
+HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer", "Server": "p2pfs"}
+"""Of every answer."""
+
+
+class Router:
+    """The WSGI application."""
+
+    admission: Authenticator
+    """Set before the first request; another one may follow."""
+
+    def __init__(self, node: NodeClient) -> None:
+        self._node = node
+        self._repeats = ResponseCache()
+
+    def obey(self, orders: dict[str, Any]) -> None:
+        """Take over what the configuration says."""
+        self.admission = Authenticator(self._node, orders["anonymous"], orders["names"])
+
+    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Answer one request."""
+        request = Request(environ)
+        began = time.monotonic()
+        visit = RequestContext(request, self._node, self.admission)
+        if (known := self._repeats.find(visit)) is not None:
+            environ[metrics.ROOM] = known.room
+            start_response(known.status, known.headers)
+            metrics.count(known.room, "GET", 200, time.monotonic() - began)
+            return known.content.again()
+        room = next((room for room in ROOMS if request.path.startswith(room.path)), None)
+        response = self._answer(room, visit)
+        for name, value in HEADERS.items():
+            response.headers.setdefault(name, value)
+        environ[metrics.ROOM] = name = room.name if room else "none"
+        self._repeats.keep(visit, name, response)
+        metrics.count(name, request.method, response.status_code, time.monotonic() - began)
+        return response(environ, start_response)
+
+    @staticmethod
+    def _answer(room: Mount | None, visit: RequestContext) -> Response:
+        try:
+            if room is None:
+                raise errors.NotFound(f"there is nothing at {visit.request.path}")
+            visit.need(room.needs)
+            return room.answer(visit)
+        except errors.P2pfsError as error:
+            return refusal(error, visit.request)
+        except HTTPException as error:  # of a body or a header that werkzeug reads
+            return refusal(errors.UsageError(error.description or error.name), visit.request, error.code)
+        except Exception:
+            log.exception("%s %s failed", visit.request.method, visit.request.path)
+            return refusal(errors.InternalError("that failed here; the node's log says more"), visit.request)

@@ -1,0 +1,220 @@
+"""Authorization of S3 requests. An access key's role grants permissions; ACLs and the bucket's policy grant more, also
+to anonymous callers; a Deny in the policy overrides all of them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.s3 import acls, lock_documents, policies
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.policy_actions import BUCKET_CHANGES
+from p2pfs.gateway.s3.policy_context import Check, decide_for, upload_tags
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.rows import Bucket, Object
+
+OF_BUCKET = {
+    "ListBucket": "READ", "ListBucketVersions": "READ", "ListBucketMultipartUploads": "READ",
+    "PutObject": "WRITE", "DeleteObject": "WRITE", "AbortMultipartUpload": "WRITE",
+}
+"""What a bucket's ACL allows who has this permission."""
+OF_OBJECT = frozenset(("GetObject", "GetObjectVersion"))
+"""What an object's allows who has READ."""
+EXPECTED_OWNER = "x-amz-expected-bucket-owner"
+OF_VERSIONS = frozenset((
+    "GetObject", "GetObjectAcl", "GetObjectAttributes", "GetObjectTagging", "PutObjectAcl", "PutObjectTagging",
+    "DeleteObject", "DeleteObjectTagging",
+))
+"""These have other names where a version is named."""
+OF_ROLES = BUCKET_CHANGES | {"ListAllMyBuckets"}
+"""No policy or ACL allows these."""
+BY_NAME = frozenset(("BypassGovernanceRetention", "PutObjectLegalHold"))
+"""These end locks: they take the role admin, or an Allow that lists them without a wildcard."""
+ON_POLICY = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"))
+"""No policy denies these to an admin key, or a mistake could not be undone."""
+
+
+def need(asked: S3Request, right: Right, action: str, bucket: str, key: str = "", version_id: str = "") -> None:
+    """Check one permission; `right` is what a role needs for it. Raises S3Error.
+
+    A Deny holds at every gateway a second after it was written.
+    """
+    if asked.headers.get(EXPECTED_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
+        raise S3Error("AccessDenied", f"{EXPECTED_OWNER}: all buckets are of {acls.OWNER_ID}")
+    _authorize(_check(asked, action, bucket, key, version_id), right)
+
+
+def _check(asked: S3Request, action: str, bucket: str, key: str, version_id: str) -> Check:
+    if version_id and action in OF_VERSIONS:
+        action = action.replace("Object", "ObjectVersion")
+    return Check(asked, action, bucket, key, version_id)
+
+
+def _authorize(check: Check, right: Right) -> None:
+    asked, action = check.asked, check.action
+    lacking = asked.lack(right, check.bucket)
+    if lacking is None:
+        is_exempt = not check.bucket or (action in ON_POLICY and asked.may(Right.ADMINISTER))
+        if not is_exempt and _decide(check, asked.shelves.policy(check.bucket)) is False:
+            raise S3Error("AccessDenied", f"The bucket's policy denies s3:{action}")
+        return
+    by_name = right is Right.ADMINISTER
+    if action in OF_ROLES or (by_name and action not in BY_NAME):
+        raise lacking
+    if not _is_granted(check, asked.shelves.bucket(check.bucket), by_name):
+        raise S3Error("AccessDenied", f"s3:{action} is not allowed. {lacking.message}")
+
+
+def authorize_inputs(asked: S3Request, action: str) -> None:
+    """Check the permissions that a request needs in addition to that of its operation, `action`. Raises S3Error.
+
+    An input without effect, such as a private ACL, needs none.
+    """
+    headers = asked.headers
+    if action == "PutObject":
+        if acls.of_headers(headers):
+            need(asked, Right.STORE, "PutObjectAcl", asked.bucket, asked.key)
+        if upload_tags(headers):
+            need(asked, Right.STORE, "PutObjectTagging", asked.bucket, asked.key)
+        if lock_documents.MODE in headers or lock_documents.UNTIL in headers:
+            need(asked, Right.STORE, "PutObjectRetention", asked.bucket, asked.key)
+        if headers.get(lock_documents.HOLD, "OFF") != "OFF":
+            need(asked, Right.STORE, "PutObjectLegalHold", asked.bucket, asked.key)
+    elif action == "GetObjectAttributes":
+        need(asked, Right.READ, "GetObject", asked.bucket, asked.key, asked.query.get("versionId", ""))
+    elif action == "CreateBucket":
+        if acls.of_headers(headers):
+            need(asked, Right.ADMINISTER, "PutBucketAcl", asked.bucket)
+        if "x-amz-object-ownership" in headers:
+            need(asked, Right.STORE, "PutBucketOwnershipControls", asked.bucket)
+        if headers.get("x-amz-bucket-object-lock-enabled", "").lower() == "true":
+            need(asked, Right.STORE, "PutBucketObjectLockConfiguration", asked.bucket)
+            need(asked, Right.STORE, "PutBucketVersioning", asked.bucket)
+    elif action == "DeleteBucket":
+        _authorize_loss_of_settings(asked, asked.shelves.bucket(asked.bucket))
+
+
+def authorize_copied_tags(asked: S3Request, bucket: str, source: Object, version_id: str) -> None:
+    """For a copy that keeps the tags of `source` in `bucket`; `version_id` as the request names it. Raises S3Error."""
+    if source.tags:
+        need(asked, Right.READ, "GetObjectTagging", bucket, source.key, version_id)
+        for action in ("PutObject", "PutObjectTagging"):  # conditions on the new tags apply to both
+            _authorize(Check(asked, action, asked.bucket, asked.key, tags=source.tags), Right.STORE)
+
+
+def may_bypass_governance(asked: S3Request, key: str, version_id: str) -> bool:
+    """Does the request ask to override a GOVERNANCE retention of this version, and is that permitted?"""
+    if asked.headers.get(lock_documents.BYPASS, "").lower() != "true":
+        return False
+    try:
+        need(asked, Right.ADMINISTER, "BypassGovernanceRetention", asked.bucket, key, version_id)
+    except S3Error as error:
+        if error.code != "AccessDenied":
+            raise
+        return False
+    return True
+
+
+def redact(asked: S3Request, found: Object) -> Object:
+    """The object without the tags, retention and legal hold that a Deny hides from the caller of GetObject.
+
+    Amazon also hides them where nothing allows them; here, released versions have shown them to every reader.
+    """
+    if not (found.tags or found.lock) or not (policy := asked.shelves.policy(asked.bucket)):
+        return found
+    version_id = asked.query.get("versionId", "")
+
+    def may(action: str) -> bool:
+        return _decide(_check(asked, action, asked.bucket, asked.key, version_id), policy) is not False
+
+    return found.but(tags=found.tags if found.tags and may("GetObjectTagging") else {}, lock={
+        name: value for name, value in found.lock.items()
+        if may("GetObjectLegalHold" if name == "hold" else "GetObjectRetention")
+    })
+
+
+def _authorize_loss_of_settings(asked: S3Request, bucket: Bucket) -> None:
+    """Deleting a bucket removes its settings, so the caller must be allowed to remove them."""
+    is_admin = asked.lack(Right.ADMINISTER, bucket.name) is None
+    if bucket.quota and (not is_admin or asked.only_bucket):
+        raise S3Error("AccessDenied", "Deleting a bucket with a quota takes an admin key for all buckets")
+    if is_admin:
+        return
+    plain = Bucket(bucket.name, bucket.seq, bucket.at)
+    if not asked.only_bucket:  # what such a key can have chosen itself, in CreateBucket
+        plain = replace(plain, ownership=bucket.ownership)
+        if bucket.lock == {"is_on": True}:
+            plain = replace(plain, lock=bucket.lock, versioning=bucket.versioning)
+    if settings := [name for name, value in vars(bucket).items() if value != getattr(plain, name)]:
+        raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) takes the role admin")
+
+
+def need_some(asked: S3Request, right: Right) -> None:
+    """Go on only if there may be keys in the bucket that who asks may do this with: each is looked at later."""
+    bucket, lacking = asked.shelves.bucket(asked.bucket), asked.lack(right, asked.bucket)
+    if lacking is not None and not bucket.acl and not bucket.policy:
+        raise lacking
+
+
+def _is_granted(check: Check, bucket: Bucket, by_name: bool = False) -> bool:
+    """Does the bucket's policy or an ACL allow it to a caller whose role does not?"""
+    said = _decide_grant(check, bucket, by_name)
+    if said is not None or bucket.block.get("IgnorePublicAcls"):
+        return bool(said)
+    asked, action = check.asked, check.action
+    if action in OF_OBJECT:
+        return acls.allows(_object_acl(check, bucket), "READ", bool(asked.whose))
+    if action in ("PutObjectAcl", "PutObjectTagging") and asked.query.keys().isdisjoint(("acl", "tagging")):
+        action = "PutObject"  # inputs of an upload: at Amazon the writer owns the new object
+    return action in OF_BUCKET and acls.allows(bucket.acl, OF_BUCKET[action], bool(asked.whose))
+
+
+def _object_acl(check: Check, bucket: Bucket) -> str:
+    """A caller who may list a key may know that it is missing. Raises S3Error."""
+    try:
+        return check.asked.shelves.object(bucket.name, check.key, check.version_id).acl
+    except S3Error:
+        if _is_granted(Check(check.asked, "ListBucket", bucket.name, prefix=check.key), bucket):
+            raise
+        return ""
+
+
+def _decide(check: Check, policy: str, by_name: bool = False) -> bool | None:
+    if not policy:
+        return None
+    asked = check.asked
+    return decide_for(asked.request, policy, asked.whose, check.action, check.resource, check.value, by_name)
+
+
+def _decide_grant(check: Check, bucket: Bucket, by_name: bool = False) -> bool | None:
+    """As `_decide`, with the public access block applied."""
+    said = _decide(check, bucket.policy, by_name)
+    is_restricted = bucket.block.get("RestrictPublicBuckets") and not check.asked.whose
+    return None if said and is_restricted and policies.is_public(bucket.policy) else said
+
+
+def opening(asked: S3Request, bucket: Bucket, acl: str) -> str:
+    """The ACL that a request wants for what it writes, if it may have it. Raises S3Error.
+
+    Making something public takes the role admin, unless the bucket's ACL or policy shows that an admin intends it.
+    """
+    if not acl:
+        return acl
+    if bucket.ownership == "BucketOwnerEnforced":
+        raise S3Error("AccessControlListNotSupported", "The bucket has no ACLs")
+    if bucket.block.get("BlockPublicAcls"):
+        raise S3Error("AccessDenied", "The bucket's public access block forbids ACLs that open something")
+    if not (bucket.acl or asked.lack(Right.ADMINISTER, bucket.name) is None or _policy_permits_acl(asked, bucket)):
+        raise S3Error("AccessDenied", "A public ACL takes the role admin, unless the bucket's ACL or policy is public "
+                                      "for this key")
+    return acl
+
+
+def _policy_permits_acl(asked: S3Request, bucket: Bucket) -> bool:
+    if not asked.key:
+        return False
+    check = _check(asked, "PutObjectAcl", bucket.name, asked.key, asked.query.get("versionId", ""))
+    return bool(_decide_grant(check, bucket)) or (
+        not bucket.block.get("RestrictPublicBuckets") and policies.is_public_object(bucket.policy, check.resource)
+    )

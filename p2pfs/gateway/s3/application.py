@@ -1,0 +1,107 @@
+"""The S3 gateway's WSGI application: parses a request, checks its inputs, authorizes it, and calls its handler."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http import metrics
+from p2pfs.gateway.s3 import access, routing, xml_documents
+from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
+from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers import cors, post_object
+from p2pfs.gateway.s3.request import S3Request, Signers
+from p2pfs.gateway.s3.response import Response
+
+log = logging.getLogger(__name__)
+
+ROOM = "s3"
+CODES: dict[type[errors.P2pfsError], str] = {
+    errors.QuotaExceeded: "QuotaExceeded",
+    errors.NoSpace: "InsufficientStorage", errors.Unreachable: "ServiceUnavailable", errors.Busy: "SlowDown",
+    errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
+    errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",
+}
+"""What errors of the node are to S3 clients; a class without a row has that of its parent."""
+
+
+class S3Application:
+    """The WSGI application."""
+
+    def __init__(self, node: NodeClient) -> None:
+        self._node = node
+        self._shelves = Backend(node)
+        self._signers = Signers(node)
+        self._domains: list[str] = []
+
+    def obey(self, orders: dict[str, Any]) -> None:
+        """Take over what the configuration says."""
+        self._domains = orders["domains"].split()
+
+    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """Answer one request."""
+        began = time.monotonic()
+        asked = S3Request(environ, self._node, self._shelves, self._signers, self._domains)
+        response = self._answer(asked)
+        response.headers["x-amz-request-id"] = asked.id
+        response.headers.setdefault("Server", "p2pfs")
+        response.headers.update(cors.headers(asked))
+        environ[metrics.ROOM] = ROOM
+        metrics.count(ROOM, asked.method, response.status_code, time.monotonic() - began)
+        return response(environ, start_response)
+
+    @staticmethod
+    def _answer(asked: S3Request) -> Response:
+        try:
+            return _handle(asked)
+        except S3Error as error:
+            return _refusal(asked, _with_hint(asked, error))
+        except errors.P2pfsError as error:
+            code = next(CODES[kind] for kind in type(error).__mro__ if kind in CODES)
+            log.warning("request %s: %s", asked.id, error)
+            return _refusal(asked, S3Error(code, str(error)))
+        except Exception:
+            log.exception("request %s: %s %s failed", asked.id, asked.method, asked.path[:200])
+            return _refusal(asked, S3Error("InternalError"))
+
+
+def _handle(asked: S3Request) -> Response:
+    asked.read_query()
+    operation = routing.find(asked.method, asked.address, asked.query, asked.headers)
+    routing.check_inputs(operation, asked.query, asked.headers)
+    if operation.handler is post_object.post:
+        post_object.read_form(asked)
+        routing.check_inputs(operation, asked.query, asked.headers)
+    if operation.needs:
+        version_id = asked.query.get("versionId", "")
+        access.need(asked, operation.needs, operation.action, asked.bucket, asked.key, version_id)
+        access.authorize_inputs(asked, operation.action)
+    return operation.handler(asked)
+
+
+def _with_hint(asked: S3Request, error: S3Error) -> S3Error:
+    """Name the likely cause where the host name begins with a bucket, but the path was taken to name one."""
+    label, dot, _ = asked.headers.get("host", "").partition(".")
+    if error.code not in ("NoSuchBucket", "InvalidBucketName", "MethodNotAllowed") or not dot or label.isdigit():
+        return error
+    try:
+        if asked.address.is_by_host or not asked.shelves.seen(label):
+            return error
+    except errors.P2pfsError:
+        return error
+    return S3Error(error.code, f"{error.message}. {VIRTUAL_HOST_HINT}", error.headers, **error.fields)
+
+
+def _refusal(asked: S3Request, error: S3Error) -> Response:
+    if error.status == 304:
+        return Response(status=304, headers=error.headers)
+    body = b"" if asked.method == "HEAD" else xml_documents.refusal(error, asked.path, asked.id)
+    response = Response(body, error.status, error.headers, content_type="application/xml")
+    if error.status == 503:
+        response.headers["Retry-After"] = "1"
+    return response

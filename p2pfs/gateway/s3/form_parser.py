@@ -1,0 +1,81 @@
+"""Forms that browsers send: fields first, then `file`, which is read as it comes."""
+
+from __future__ import annotations
+
+from werkzeug.exceptions import RequestEntityTooLarge
+from werkzeug.http import parse_options_header
+from werkzeug.sansio.multipart import Data, Epilogue, Event, Field, File, MultipartDecoder, NeedData
+
+from p2pfs.gateway.s3 import inputs
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.payload import Source
+
+MAX_FIELDS = 100
+MAX_FIELD_BYTES = 20 * 1024
+"""Of all fields together."""
+_PIECE_BYTES = 32 * 1024
+
+
+class Form:
+    """One `multipart/form-data` body. Raises S3Error MalformedPOSTRequest."""
+
+    def __init__(self, source: Source, content_type: str) -> None:
+        kind, options = parse_options_header(content_type)
+        if kind != "multipart/form-data" or not options.get("boundary"):
+            raise S3Error("PreconditionFailed", "Bucket POST must be of the enclosure-type multipart/form-data")
+        self._source = source
+        self._decoder = MultipartDecoder(options["boundary"].encode(), 4 * _PIECE_BYTES, max_parts=MAX_FIELDS)
+        self._ahead = b""
+        """What was read of the file, and not used yet."""
+        self._has_more = True
+        self.fields: dict[str, str] = {}
+        """By their names in lower case."""
+        self.filename = ""
+        self._read_fields()
+
+    def read(self, size: int) -> bytes:
+        """The next bytes of the file, `size` at most; none: the end."""
+        while self._has_more and not self._ahead:
+            event = self._next()
+            if not isinstance(event, Data):
+                raise S3Error("MalformedPOSTRequest")
+            self._ahead, self._has_more = event.data, event.more_data
+        piece, self._ahead = self._ahead[:size], self._ahead[size:]
+        return piece
+
+    def _read_fields(self) -> None:
+        size, name, pieces = 0, "", list[bytes]()
+        while True:
+            event = self._next()
+            if isinstance(event, Epilogue):
+                raise S3Error("InvalidArgument", "POST requires exactly one file upload per request",
+                              ArgumentName="file", ArgumentValue="0")
+            if isinstance(event, Field | File):  # some programs give a file's name to each
+                name, pieces = str(event.name).lower(), []
+                if name == "file":
+                    break
+            elif isinstance(event, Data):
+                size += len(event.data)
+                if size > MAX_FIELD_BYTES:
+                    raise S3Error("MaxPostPreDataLengthExceededError")
+                pieces.append(event.data)
+                if not event.more_data:
+                    inputs.add(self.fields, [(name, _text(name, b"".join(pieces)))])
+        if isinstance(event, File):
+            self.filename = event.filename.replace("\\", "/").rpartition("/")[2]
+
+    def _next(self) -> Event:
+        try:
+            while isinstance(event := self._decoder.next_event(), NeedData):
+                self._decoder.receive_data(self._source.read(_PIECE_BYTES) or None)
+        except (ValueError, RequestEntityTooLarge) as error:
+            raise S3Error("MalformedPOSTRequest", f"The body is no form with a file: {error}") from None
+        return event
+
+
+def _text(name: str, value: bytes) -> str:
+    try:
+        return value.decode()
+    except UnicodeError:
+        raise S3Error("InvalidArgument", f'The field {name} is not UTF-8: give the form accept-charset="utf-8"',
+                      ArgumentName=name) from None

@@ -1,0 +1,111 @@
+"""What opens a bucket or an object to others than its keys, and what closes it: read and written by who may."""
+
+from __future__ import annotations
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.s3 import acls, policies
+from p2pfs.gateway.s3.access import opening
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import answer, require_content
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.xml_documents import flag_at, read, value_at
+
+OWNERSHIP = "x-amz-object-ownership"
+OWNERSHIPS = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")
+"""The first means that there are no ACLs. For the rest they are alike: all access keys write for one owner."""
+BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+
+
+def acl(asked: S3Request) -> Response:
+    """Get and Put of a bucket's ACL, or an object's."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    found = None
+    if asked.key:
+        found = require_content(asked, asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
+    if asked.method == "GET":
+        return answer("AccessControlPolicy", acls.to_document((found or bucket).acl))
+    wanted = opening(asked, bucket, acls.of_request(asked.headers, asked.document()))
+    if found is not None:
+        if wanted != found.acl:
+            asked.shelves.describe(asked.bucket, found, lambda it: it.but(acl=wanted))
+    elif wanted != bucket.acl:
+        if not asked.may(Right.ADMINISTER):
+            raise S3Error("AccessDenied", "To open or close a bucket takes the role admin")
+        asked.shelves.set(bucket, "block", "ownership", acl=wanted)
+    return Response(status=200)
+
+
+def policy(asked: S3Request) -> Response:
+    """GetBucketPolicy, PutBucketPolicy, DeleteBucketPolicy."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    if asked.method == "GET":
+        if not bucket.policy:
+            raise S3Error("NoSuchBucketPolicy", BucketName=asked.bucket)
+        return Response(bucket.policy.encode(), content_type="application/json")
+    wanted = _read_policy(asked) if asked.method == "PUT" else ""
+    if bucket.block.get("BlockPublicPolicy") and policies.is_public(wanted):
+        raise S3Error("AccessDenied", "The bucket's public access block forbids policies that open it to everybody")
+    asked.shelves.set(bucket, "block", policy=wanted)
+    return Response(status=204)
+
+
+def _read_policy(asked: S3Request) -> str:
+    def role_of(access_key: str) -> str | None:
+        try:
+            return str(asked.node.signer(access_key)["role"])
+        except errors.NotFound:
+            return None
+
+    try:
+        text = asked.document().decode()
+    except UnicodeDecodeError:
+        raise S3Error("MalformedPolicy", "The policy is not UTF-8") from None
+    policies.validate(text, asked.bucket, role_of)
+    return text
+
+
+def policy_status(asked: S3Request) -> Response:
+    """GetBucketPolicyStatus: can others than the keys see something?"""
+    bucket = asked.shelves.bucket(asked.bucket)
+    return answer("PolicyStatus", [("IsPublic", bool(bucket.acl) or policies.is_public(bucket.policy))])
+
+
+def public_access_block(asked: S3Request) -> Response:
+    """GetPublicAccessBlock, PutPublicAccessBlock, DeletePublicAccessBlock."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    if asked.method == "GET":
+        if not bucket.block:
+            raise S3Error("NoSuchPublicAccessBlockConfiguration", BucketName=asked.bucket)
+        return answer("PublicAccessBlockConfiguration", [(name, bucket.block[name]) for name in BLOCKS])
+    block = {}
+    if asked.method == "PUT":
+        root = read(asked.document(), "PublicAccessBlockConfiguration", " ".join(BLOCKS))
+        block = {name: flag_at(root, name) for name in BLOCKS}
+    asked.shelves.set(bucket, block=block)
+    return Response(status=200 if block else 204)
+
+
+def ownership(asked: S3Request) -> Response:
+    """GetBucketOwnershipControls, PutBucketOwnershipControls, DeleteBucketOwnershipControls."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    if asked.method == "GET":
+        if not bucket.ownership:
+            raise S3Error("OwnershipControlsNotFoundError", BucketName=asked.bucket)
+        return answer("OwnershipControls", [("Rule", [("ObjectOwnership", bucket.ownership)])])
+    wanted = ""
+    if asked.method == "PUT":
+        root = read(asked.document(), "OwnershipControls", "Rule Rule/ObjectOwnership")
+        wanted = read_ownership(value_at(root, "Rule/ObjectOwnership") or "none")
+    if wanted == OWNERSHIPS[0] and bucket.acl:
+        raise S3Error("InvalidBucketAclWithObjectOwnership")
+    asked.shelves.set(bucket, "acl", ownership=wanted)
+    return Response(status=200 if wanted else 204)
+
+
+def read_ownership(text: str) -> str:
+    """The same, if it is one, or empty. Raises S3Error MalformedXML."""
+    if text and text not in OWNERSHIPS:
+        raise S3Error("MalformedXML", f"ObjectOwnership is one of {', '.join(OWNERSHIPS)}")
+    return text

@@ -1,0 +1,140 @@
+"""Copies: of an object, or of some of it as a part. Content moves only where it becomes other bytes."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator, Iterable, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.common.request_body import Upload
+from p2pfs.gateway.s3 import access, acls, checksums, sse_c
+from p2pfs.gateway.s3.addressing import check_key as check_key_length
+from p2pfs.gateway.s3.checksums import ALGORITHMS, COMPOSITE, encode
+from p2pfs.gateway.s3.conditions import check_read, write_check
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import answer, describe, iso, keep_plain, key_headers, reader, version_header
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
+
+SOURCE = "x-amz-copy-source"
+SOURCE_OWNER = "x-amz-source-expected-bucket-owner"
+
+
+class Source(NamedTuple):
+    """What `x-amz-copy-source` names."""
+
+    bucket: str
+    key: str
+    version_id: str
+    """Empty: the current version."""
+
+
+def parse_source(text: str) -> Source:
+    """`[/]BUCKET/KEY[?versionId=ID]`, percent-encoded. Raises S3Error InvalidArgument, KeyTooLongError."""
+    with contextlib.suppress(UnicodeError):
+        text = text.encode("latin-1").decode()  # a header has bytes as Latin-1
+    path, has_query, query = text.partition("?")
+    name, _, version_id = query.partition("=")
+    try:
+        path, version_id = (unquote(it, errors="strict") for it in (path, version_id))
+    except UnicodeError:
+        raise S3Error("InvalidArgument", f"{SOURCE} must be percent-encoded UTF-8", ArgumentName=SOURCE) from None
+    bucket, _, key = path.removeprefix("/").partition("/")
+    if not bucket or not key or (has_query and (name != "versionId" or not version_id or "&" in query)):
+        raise S3Error("InvalidArgument", f"{SOURCE} must be BUCKET/KEY or BUCKET/KEY?versionId=ID", ArgumentName=SOURCE)
+    return Source(bucket, check_key_length(key), version_id)
+
+
+def source(asked: S3Request) -> tuple[Source, Object]:
+    """The object that a copy is made of, if its conditions hold. Raises S3Error."""
+    named = parse_source(asked.headers[SOURCE])
+    if Upload(asked.body, content=asked.payload()).read(1):
+        raise S3Error("InvalidRequest", f"A request with {SOURCE} must not have a body")
+    if asked.headers.get(SOURCE_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
+        raise S3Error("AccessDenied", f"{SOURCE_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
+    access.need(asked, Right.READ, "GetObject", *named)
+    found = asked.shelves.object(*named)
+    if not found.cid:
+        raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker")
+    check_key(found.seal, read_key(asked.headers, sse_c.OF_SOURCE))
+    check_read(asked.headers, found, f"{SOURCE}-")
+    return named, found
+
+
+def source_headers(found: Object) -> dict[str, str]:
+    """What the response says about the source."""
+    return {} if found.is_null else {f"{SOURCE}-version-id": found.version_id}
+
+
+def take(
+    asked: S3Request, found: Object, span: range, described: Object, key: CustomerKey | None, algorithm: str
+) -> tuple[Object, dict[str, str]]:
+    """Store some of a source's bytes as new content. Returns `described` with it, and its checksum if one is named."""
+    read = reader(asked, found, read_key(asked.headers, sse_c.OF_SOURCE))
+    running = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
+
+    def pieces(_: Any) -> Generator[bytes, None, None]:
+        for piece in read(span.start, len(span)) if span else ():
+            for it in running.values():
+                it.update(piece)
+            yield bytes(piece)
+
+    described = described.but(parts=[], part_sums=[], sums={})
+    if key is not None:
+        kept = sse_c.keep(asked.node, pieces, described, key)
+    else:
+        kept = keep_plain(asked, pieces, described).but(etag=running["MD5"].digest().hex())
+    return kept, {algorithm: encode(running[algorithm].digest())} if algorithm else {}
+
+
+def checksums_of(asked: S3Request, found: Object, key: CustomerKey | None, names: Iterable[str]) -> dict[str, str]:
+    """Checksums of a whole object or part. Its content is read unless they are stored."""
+    stored = {} if found.sums.get("type") == COMPOSITE else found.sums
+    sums = {name: stored.get(name, "") for name in names}
+    if missing := [name for name, value in sums.items() if not value]:
+        sums |= checksums.compute(missing, reader(asked, found, key)(0, found.length) if found.length else ())
+    return sums
+
+
+def copy(asked: S3Request) -> Response:
+    """CopyObject: a new row for the same content; no byte moves, unless a key of the client's comes or goes."""
+    named, found = source(asked)
+    headers = asked.headers
+    is_described, is_tagged = (_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
+    _directive(headers, "object-annotation", "EXCLUDE")  # both hold: no object has annotations
+    key, algorithm = read_key(headers), checksums.named_algorithm(headers)
+    is_stored_anew = bool(found.seal) or key is not None
+    is_changed = is_described or is_stored_anew or algorithm or "x-amz-storage-class" in headers
+    if named == (asked.bucket, asked.key, "") and not is_changed:
+        raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
+    described = describe(asked, headers)
+    new = found.but(upload=0, lock=described.lock, acl=described.acl, storage=described.storage)
+    if is_described:
+        new = new.but(headers=described.headers, meta=described.meta)
+    if is_tagged:
+        new = new.but(tags=described.tags)
+    else:
+        access.authorize_copied_tags(asked, named.bucket, found, named.version_id)
+    if is_stored_anew:
+        new, sums = take(asked, found, range(found.length), new, key, algorithm if key is None else "")
+        new = new.but(sums=sums)
+    elif algorithm:
+        new = new.but(sums=checksums_of(asked, found, None, [algorithm]), part_sums=[])
+    new = new.but(key=asked.key, at=asked.node.stamp_ms())
+    written = asked.shelves.put(asked.bucket, new, write_check(headers, asked.key))
+    return answer("CopyObjectResult", [
+        ("LastModified", iso(written.at)), ("ETag", f'"{written.etag}"'), *checksums.elements_with_type(written.sums),
+    ], {**version_header(written), **key_headers(key), **source_headers(found)})
+
+
+def _directive(headers: Mapping[str, str], what: str, other: str) -> bool:
+    """Is a directive `other`, and not COPY?"""
+    name = f"x-amz-{what}-directive"
+    directive = headers.get(name, "COPY")
+    if directive not in ("COPY", other):
+        raise S3Error("InvalidArgument", f"{name} is COPY or {other}", ArgumentName=name, ArgumentValue=directive)
+    return directive == other

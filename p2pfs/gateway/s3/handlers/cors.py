@@ -1,0 +1,111 @@
+"""CORS: pages of which other sites may use a bucket from a browser. Rules are the bucket's; the first that fits counts.
+
+Whether a request may do what it wants is decided elsewhere: browsers only ask whether a page may see the answer.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import answer
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
+
+METHODS = frozenset(("GET", "PUT", "HEAD", "POST", "DELETE"))
+MAX_RULES = 100
+ORIGIN, METHOD, HEADERS = "origin", "access-control-request-method", "access-control-request-headers"
+LISTS = {"methods": "AllowedMethod", "origins": "AllowedOrigin", "headers": "AllowedHeader", "exposed": "ExposeHeader"}
+"""What a rule has several of, and the elements that tell it."""
+_ELEMENTS = "CORSRule* CORSRule/ID CORSRule/MaxAgeSeconds " + " ".join(f"CORSRule/{it}*" for it in LISTS.values())
+Rule = Mapping[str, Any]
+
+
+def configuration(asked: S3Request) -> Response:
+    """GetBucketCors, PutBucketCors, DeleteBucketCors."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    if asked.method == "GET":
+        if not bucket.cors:
+            raise S3Error("NoSuchCORSConfiguration", BucketName=asked.bucket)
+        return answer("CORSConfiguration", [("CORSRule", _told(rule)) for rule in bucket.cors])
+    rules = read_rules(asked.document()) if asked.method == "PUT" else []
+    asked.shelves.set(bucket, cors=rules)
+    return Response(status=200 if rules else 204)
+
+
+def preflight(asked: S3Request) -> Response:
+    """What a browser asks before a request that could change something."""
+    if not asked.headers.get(ORIGIN) or asked.headers.get(METHOD) not in METHODS:
+        raise S3Error("BadRequest", f"{ORIGIN} and {METHOD} say what is asked for")
+    rule = find(asked.shelves.bucket(asked.bucket).cors, asked.headers)
+    if rule is None:
+        raise S3Error("AccessForbidden", "CORSResponse: the bucket's rules do not allow this")
+    return Response(status=200)  # with the headers that each answer gets
+
+
+def headers(asked: S3Request) -> dict[str, str]:
+    """What an answer tells a browser."""
+    try:
+        if ORIGIN not in asked.headers or not asked.bucket:
+            return {}
+        rule = find(asked.shelves.bucket(asked.bucket).cors, {METHOD: asked.method, **asked.headers})
+    except errors.P2pfsError:
+        return {}  # the answer has told it
+    if rule is None:
+        return {}
+    is_for_all = "*" in rule["origins"]
+    told = {
+        "Access-Control-Allow-Origin": "*" if is_for_all else asked.headers[ORIGIN],
+        "Access-Control-Allow-Methods": ", ".join(rule["methods"]),
+        "Access-Control-Allow-Headers": asked.headers.get(HEADERS, ""),
+        "Access-Control-Expose-Headers": ", ".join(rule["exposed"]),
+        "Access-Control-Max-Age": str(rule["max_age_s"] or ""),
+        "Access-Control-Allow-Credentials": "" if is_for_all else "true",
+        "Vary": "Origin, Access-Control-Request-Headers, Access-Control-Request-Method",
+    }
+    return {name: value for name, value in told.items() if value}
+
+
+def find(rules: Iterable[Rule], asked: Mapping[str, str]) -> Rule | None:
+    """The first rule that allows what these headers ask for."""
+    wanted = [name.strip() for name in asked.get(HEADERS, "").lower().split(",") if name.strip()]
+    return next((
+        rule for rule in rules
+        if asked[METHOD] in rule["methods"] and _fits(asked[ORIGIN], rule["origins"])
+        and all(_fits(name, map(str.lower, rule["headers"])) for name in wanted)
+    ), None)
+
+
+def _fits(text: str, patterns: Iterable[str]) -> bool:
+    """A star stands for any characters."""
+    return any(re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), text) for pattern in patterns)
+
+
+def read_rules(body: bytes) -> list[dict[str, Any]]:
+    """Of CORSConfiguration. Raises S3Error MalformedXML, InvalidRequest."""
+    found = list(read(body, "CORSConfiguration", _ELEMENTS))
+    if not 0 < len(found) <= MAX_RULES:
+        raise S3Error("MalformedXML", f"{len(found)} rules: there are 1 to {MAX_RULES}")
+    rules = []
+    for item in found:
+        rule: dict[str, Any] = {
+            name: [(it.text or "").strip() for it in item.findall(element)] for name, element in LISTS.items()
+        }
+        if not rule["origins"] or not rule["methods"]:
+            raise S3Error("MalformedXML", "A rule has an AllowedOrigin and an AllowedMethod")
+        if strange := set(rule["methods"]) - METHODS:
+            raise S3Error("InvalidRequest", f"Found unsupported HTTP method in CORS config: {min(strange)}")
+        if any(text.count("*") > 1 for text in rule["origins"] + rule["headers"]):
+            raise S3Error("InvalidRequest", "AllowedOrigin and AllowedHeader have one star at most")
+        age_s = number_at(item, "MaxAgeSeconds") if item.find("MaxAgeSeconds") is not None else 0
+        rules.append({"id": value_at(item, "ID"), **rule, "max_age_s": age_s})
+    return rules
+
+
+def _told(rule: Rule) -> list[tuple[str, Any]]:
+    lists = [(element, value) for name, element in LISTS.items() for value in rule[name]]
+    return [("ID", rule["id"] or None), *lists, ("MaxAgeSeconds", rule["max_age_s"] or None)]

@@ -1,0 +1,127 @@
+"""DeleteObject and DeleteObjects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3 import access
+from p2pfs.gateway.s3.addressing import check_key
+from p2pfs.gateway.s3.backend import Backend, named_version, places_of
+from p2pfs.gateway.s3.conditions import ANYTHING, DeleteConditions
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import answer, version_header
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.transaction import MAX_PLACES, Transaction
+from p2pfs.gateway.s3.xml_documents import ObjectIdentifier, read_delete
+
+Outcome = Object | S3Error | None
+"""The version that was deleted or the delete marker that was written, if any; or why nothing was done."""
+
+
+class Removal(NamedTuple):
+    """An authorized deletion of a key, or of one version."""
+
+    key: str
+    version_id: str = ""
+    wanted: DeleteConditions = ANYTHING
+    may_bypass: bool = False
+
+    def apply(self, shelves: Backend, bucket: str) -> Object | None:
+        """Raises S3Error."""
+        if self.version_id:
+            return shelves.delete_version(bucket, self.key, self.version_id, self.wanted, self.may_bypass)
+        return shelves.delete(bucket, self.key, self.wanted)
+
+
+def delete(asked: S3Request) -> Response:
+    """DeleteObject."""
+    names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
+    wanted = DeleteConditions(*(asked.headers.get(name, "") for name in names))
+    found = _removal(asked, asked.key, named_version(asked.query), wanted).apply(asked.shelves, asked.bucket)
+    headers = {} if found is None else version_header(found)
+    if found is not None and not found.cid:
+        headers["x-amz-delete-marker"] = "true"
+    return Response(status=204, headers=headers)
+
+
+def _removal(asked: S3Request, key: str, version_id: str, wanted: DeleteConditions) -> Removal:
+    return Removal(key, version_id, wanted, bool(version_id) and access.may_bypass_governance(asked, key, version_id))
+
+
+def delete_many(asked: S3Request) -> Response:
+    """DeleteObjects: each entry is authorized, and succeeds or fails, on its own."""
+    access.need_some(asked, Right.STORE)
+    deletion = read_delete(asked.document())
+    removals: dict[int, Removal] = {}
+    outcomes: dict[int, Outcome] = {}
+    for number, it in enumerate(deletion.objects):
+        try:
+            access.need(asked, Right.STORE, "DeleteObject", asked.bucket, check_key(it.key), it.version_id)
+            removals[number] = _removal(asked, it.key, it.version_id, DeleteConditions(it.etag, it.size, it.last_modified))
+        except S3Error as error:
+            outcomes[number] = error
+    try:
+        done = remove_all(asked.node, asked.shelves, asked.bucket, list(removals.values()))
+        outcomes.update(zip(removals, done, strict=True))  # keeps what was committed before an error
+    except errors.P2pfsError as error:
+        if outcomes.keys().isdisjoint(removals):
+            raise  # so the client gets a status that it retries
+        outcomes = dict.fromkeys(removals, S3Error("InternalError", str(error))) | outcomes
+    return answer("DeleteResult", [
+        _result(it, outcomes[number]) for number, it in enumerate(deletion.objects)
+        if not deletion.is_quiet or isinstance(outcomes[number], S3Error)
+    ])
+
+
+def _result(entry: ObjectIdentifier, outcome: Outcome) -> tuple[str, Any]:
+    named = [("Key", entry.key), ("VersionId", entry.version_id or None)]
+    if isinstance(outcome, S3Error):
+        return "Error", [*named, ("Code", outcome.code), ("Message", outcome.message)]
+    if outcome is None or outcome.cid:
+        return "Deleted", named
+    return "Deleted", [*named, ("DeleteMarker", True), ("DeleteMarkerVersionId", outcome.version_id)]
+
+
+def remove_all(node: NodeClient, shelves: Backend, bucket: str, removals: Sequence[Removal]) -> Iterator[Outcome]:
+    """Apply removals in order, in as few transactions as the ledger's limits allow. Yields only committed outcomes.
+
+    A transaction that conflicts is repeated in halves, so a key that others keep writing delays only itself.
+    """
+    while len(removals) > 1:
+        transaction = Transaction(node)
+        staged = _stage(transaction, shelves, bucket, removals)
+        if transaction.commit():
+            yield from staged
+        else:
+            for half in (removals[: len(staged) // 2], removals[len(staged) // 2 : len(staged)]):
+                yield from remove_all(node, shelves, bucket, half)
+        removals = removals[len(staged) :]
+    for removal in removals:
+        yield _attempt(removal, shelves, bucket)
+
+
+def _stage(transaction: Transaction, shelves: Backend, bucket: str, removals: Sequence[Removal]) -> list[Outcome]:
+    """The outcomes of the first removals, as many as fit."""
+    view, step = shelves.within(transaction), MAX_PLACES // 2
+    staged: list[Outcome] = []
+    for at, removal in enumerate(removals):
+        if transaction.is_full:
+            break
+        if not at % step:
+            upcoming = removals[at : at + step]
+            transaction.prefetch(place for it in upcoming for place in places_of(bucket, it.key, it.version_id))
+        staged.append(_attempt(removal, view, bucket))
+    return staged
+
+
+def _attempt(removal: Removal, shelves: Backend, bucket: str) -> Outcome:
+    try:
+        return removal.apply(shelves, bucket)
+    except S3Error as error:
+        return error

@@ -1,0 +1,106 @@
+"""A bucket's lifecycle: which objects, versions and uploads go by themselves. `node/meta/lifecycle.py` keeps to it."""
+
+from __future__ import annotations
+
+import os
+import re
+from datetime import UTC, datetime
+from typing import Any
+from xml.etree.ElementTree import Element
+
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import answer, iso
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.xml_documents import flag_at, number_at, read, value_at
+
+MAX_RULES = 1000
+NUMBERS = {
+    "expire_days": "Expiration/Days",
+    "old_days": "NoncurrentVersionExpiration/NoncurrentDays",
+    "old_kept": "NoncurrentVersionExpiration/NewerNoncurrentVersions",
+    "abort_days": "AbortIncompleteMultipartUpload/DaysAfterInitiation",
+}
+"""What a rule may say in whole numbers, and where."""
+DATE, MARKS = "Expiration/Date", "Expiration/ExpiredObjectDeleteMarker"
+PREFIXES = ("Filter/Prefix", "Filter/And/Prefix", "Prefix")
+_ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
+    "ID", "Status", "Filter", "Filter/And", *PREFIXES, DATE, MARKS, *NUMBERS.values(),
+    *(path.partition("/")[0] for path in NUMBERS.values()),
+))
+_DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
+
+
+def configuration(asked: S3Request) -> Response:
+    """GetBucketLifecycleConfiguration, Put, Delete."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    if asked.method == "GET":
+        if not bucket.lifecycle:
+            raise S3Error("NoSuchLifecycleConfiguration", BucketName=asked.bucket)
+        return answer("LifecycleConfiguration", [("Rule", _told(rule)) for rule in bucket.lifecycle])
+    rules = read_rules(asked.document()) if asked.method == "PUT" else []
+    asked.shelves.set(bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules])
+    return Response(status=200 if rules else 204)
+
+
+def read_rules(body: bytes) -> list[dict[str, Any]]:
+    """Of LifecycleConfiguration. Raises S3Error MalformedXML, InvalidArgument, and NotImplemented for what a rule says
+    that we would not keep to: without its condition it would delete more than is meant.
+    """
+    rules = [_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
+    names = [rule["id"] for rule in rules if rule["id"]]
+    if not 0 < len(rules) <= MAX_RULES:
+        raise S3Error("MalformedXML", f"{len(rules)} rules: there are 1 to {MAX_RULES}")
+    if len(set(names)) < len(names) or any(len(name) > 255 for name in names):
+        raise S3Error("InvalidArgument", "Each rule has an ID of its own, of up to 255 characters", ArgumentName="ID")
+    return rules
+
+
+def _rule(item: Element) -> dict[str, Any]:
+    if len({text for path in PREFIXES if (text := item.findtext(path))}) > 1:
+        raise S3Error("MalformedXML", "A rule has one Prefix")
+    if item.find(DATE) is not None and item.find(NUMBERS["expire_days"]) is not None:
+        raise S3Error("MalformedXML", "An Expiration has either Days or a Date")
+    if value_at(item, "Status") not in ("Enabled", "Disabled"):
+        raise S3Error("MalformedXML", "Status is Enabled or Disabled")
+    rule: dict[str, Any] = {
+        "id": value_at(item, "ID"), "prefix": next(filter(None, (item.findtext(path) for path in PREFIXES)), ""),
+        "is_enabled": value_at(item, "Status") == "Enabled",
+    }
+    for name, path in NUMBERS.items():
+        if item.find(path) is not None:
+            rule[name] = number_at(item, path)
+            if not rule[name]:
+                raise S3Error("InvalidArgument", f"{path} must be 1 at least", ArgumentName=path)
+    if item.find(DATE) is not None:
+        rule["expire_at"] = _midnight(value_at(item, DATE))
+    if flag_at(item, MARKS):
+        rule["expire_marks"] = True
+    if item.find("Filter") is None:
+        rule["is_older"] = True
+    return rule
+
+
+def _midnight(text: str) -> int:
+    """Milliseconds since 1970."""
+    try:
+        if found := _DATE.fullmatch(text):
+            return int(datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp()) * 1000
+    except ValueError:
+        pass
+    raise S3Error("InvalidArgument", "'Date' must be at midnight GMT, as 2030-01-31T00:00:00Z", ArgumentName="Date")
+
+
+def _told(rule: dict[str, Any]) -> list[tuple[str, Any]]:
+    prefix = ("Prefix", rule["prefix"])
+    actions: dict[str, list[tuple[str, Any]]] = {}
+    said = {path: rule.get(name) for name, path in NUMBERS.items()}
+    said |= {DATE: iso(rule["expire_at"]) if "expire_at" in rule else None, MARKS: rule.get("expire_marks")}
+    for path, value in said.items():
+        if value is not None:
+            action, _, name = path.partition("/")
+            actions.setdefault(action, []).append((name, value))
+    return [
+        ("ID", rule["id"]), prefix if rule.get("is_older") else ("Filter", [prefix]),
+        ("Status", "Enabled" if rule["is_enabled"] else "Disabled"), *actions.items(),
+    ]

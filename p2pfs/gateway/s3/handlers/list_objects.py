@@ -1,0 +1,113 @@
+"""Listings: buckets and objects, a page at a time."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from p2pfs.gateway.s3 import rows
+from p2pfs.gateway.s3.acls import OWNER
+from p2pfs.gateway.s3.checksums import FULL_OBJECT, algorithm_of
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.bucket_settings import REGION
+from p2pfs.gateway.s3.handlers.objects import answer, iso
+from p2pfs.gateway.s3.paging import ListRequest, page, token, wish_buckets, wish_v1, wish_v2
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.xml_documents import RawXml, namer, text
+
+_OWNER = f"<Owner>{''.join(f'<{name}>{value}</{name}>' for name, value in OWNER)}</Owner>"
+PAGE = 1000
+OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
+Fields = Iterable[tuple[str, Any]]
+
+
+def buckets(asked: S3Request) -> Response:
+    """ListBuckets: those that the access key may see."""
+    wish = wish_buckets(asked.query)
+    found, after = [], wish.marker
+    is_here = asked.query.get("bucket-region", "") in ("", REGION)
+    while is_here and (some := asked.shelves.buckets(after)):
+        found += [it for it in some if it.name.startswith(wish.prefix) and asked.only_bucket in ("", it.name)]
+        after = some[-1].name
+    shown = found[: wish.max_entries]
+    return answer("ListAllMyBucketsResult", [
+        ("Owner", OWNER),
+        ("Buckets", [
+            ("Bucket", [("Name", it.name), ("CreationDate", iso(it.at)), ("BucketRegion", REGION)]) for it in shown
+        ]),
+        ("ContinuationToken", token(shown[-1].name) if shown and len(found) > len(shown) else None),
+        ("Prefix", wish.prefix or None),
+    ])
+
+
+def objects(asked: S3Request) -> Response:
+    """ListObjects, version 1 and 2."""
+    shelves, query = asked.shelves, asked.query
+    shelves.bucket(asked.bucket)
+    is_second = _choice(query, "list-type", "1", "2") == "2"
+    wish = wish_v2(query) if is_second else wish_v1(query)
+    found = page(shelves.after(rows.OBJECT, asked.bucket), wish)
+    name = namer(query.get("encoding-type", ""))
+    has_owner = _choice(query, "fetch-owner", "false", "true") == "true" or not is_second
+    fields = head(asked, wish, found.is_truncated)
+    if is_second:
+        fields += [
+            ("KeyCount", len(found.rows) + len(found.prefixes)),
+            ("StartAfter", name(query.get("start-after", "")) or None),
+            ("ContinuationToken", query.get("continuation-token")),
+            ("NextContinuationToken", token(found.next_marker) if found.is_truncated else None),
+        ]
+    else:
+        is_told = found.is_truncated and wish.delimiter
+        fields += [("Marker", name(wish.marker)), ("NextMarker", name(found.next_marker) if is_told else None)]
+    fields += [("Contents", _content(it, name(it.key), has_owner)) for it in found.rows]
+    fields += common_prefixes(found.prefixes, name)
+    return answer("ListBucketResult", fields)
+
+
+def _choice(inputs: Mapping[str, str], name: str, *choices: str) -> str:
+    """The value of a parameter or header, in lower case; empty: it is absent. Raises S3Error InvalidArgument."""
+    value = inputs.get(name, "").lower()
+    if value and value not in map(str.lower, choices):
+        raise S3Error("InvalidArgument", f"{name} must be {' or '.join(choices)}",
+                      ArgumentName=name, ArgumentValue=inputs[name])
+    return value
+
+
+def head(asked: S3Request, wish: ListRequest, is_truncated: bool) -> list[tuple[str, Any]]:
+    """How each listing of a bucket begins."""
+    _choice(asked.headers, OPTIONAL_ATTRIBUTES, "RestoreStatus")  # which only archived objects have
+    encoding = asked.query.get("encoding-type", "")
+    name = namer(encoding)
+    return [
+        ("Name", asked.bucket), ("Prefix", name(wish.prefix)), ("Delimiter", name(wish.delimiter) or None),
+        ("MaxKeys", wish.max_entries), ("EncodingType", encoding or None), ("IsTruncated", is_truncated),
+    ]
+
+
+def common_prefixes(prefixes: Sequence[str], name: Any) -> list[tuple[str, Any]]:
+    """How it ends."""
+    return [("CommonPrefixes", [("Prefix", name(prefix))]) for prefix in prefixes]
+
+
+def _content(it: Object, key: str, has_owner: bool) -> RawXml:
+    # A page has a thousand of them: made of pairs, they take most of its time.
+    return RawXml(
+        f"<Contents><Key>{text(key)}</Key><LastModified>{iso(it.at)}</LastModified>"
+        f'<ETag>"{text(it.etag)}"</ETag><Size>{it.length}</Size>{checksum_fields(it)}'
+        f"{_OWNER if has_owner else ''}<StorageClass>{text(it.storage_class)}</StorageClass></Contents>"
+    )
+
+
+def checksum_fields(it: Object) -> RawXml:
+    """ChecksumAlgorithm and ChecksumType of an object that has a checksum."""
+    return _checksum_fields(it.sums.get("type", FULL_OBJECT), *it.sums)
+
+
+@functools.lru_cache
+def _checksum_fields(kind: str, *names: str) -> RawXml:
+    name = algorithm_of(dict.fromkeys(names, ""))
+    return RawXml(name and f"<ChecksumAlgorithm>{name}</ChecksumAlgorithm><ChecksumType>{text(kind)}</ChecksumType>")

@@ -1,0 +1,250 @@
+"""PutObject, GetObject and HeadObject."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any
+from urllib.parse import parse_qsl
+
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.core.protocol.wire import MAX_SMALL
+from p2pfs.gateway.common.node_client import Pieces
+from p2pfs.gateway.common.request_body import Upload
+from p2pfs.gateway.http.streaming import Content, Read
+from p2pfs.gateway.s3 import access, acls, lock_documents, rows, sse_c
+from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
+from p2pfs.gateway.s3.conditions import check_read, write_check
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.header_text import META, check_value, encode_metadata, is_name
+from p2pfs.gateway.s3.payload import Payload, kept_encoding
+from p2pfs.gateway.s3.ranges import select_range
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.sse_c import CustomerKey, check_key, read_key
+from p2pfs.gateway.s3.xml_documents import check_tags, document
+
+MAX_META_BYTES = 2048
+MAX_OBJECT_TAGS = 10
+MAX_BYTES = 5 * 1024**4
+ENCRYPTION = "x-amz-server-side-encryption"
+ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
+"""Keys of the server's, which there are none of."""
+STORAGE_CLASS = "x-amz-storage-class"
+STORAGE_CLASSES = frozenset((
+    "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
+    "DEEP_ARCHIVE", "OUTPOSTS", "SNOW", "EXPRESS_ONEZONE", "FSX_OPENZFS", "FSX_ONTAP", "AWS_BACKUP_WARM",
+    "AWS_BACKUP_LOW_COST_WARM",
+))
+KEPT_HEADERS = {
+    name.lower(): name for name in (
+        "Content-Type", "Content-Encoding", "Content-Language", "Content-Disposition", "Cache-Control", "Expires",
+    )
+}
+_BLANK = Object("", 0, 0, 0)
+
+
+# --- writing -----------------------------------------------------------------------------------------
+
+def put(asked: S3Request) -> Response:
+    """PutObject."""
+    shelves, check = asked.shelves, write_check(asked.headers, asked.key)
+    described, key = describe(asked, asked.headers), read_key(asked.headers)
+    payload = asked.payload("MD5")
+    check_length(asked.headers, payload)
+    if check is None:
+        shelves.seen(asked.bucket)  # before a long body is read in vain
+    else:
+        check(shelves.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))[1][0])
+    content = None
+    if key is None and 0 < (payload.size or 0) <= MAX_SMALL:
+        content = Upload(asked.body, content=payload).whole()
+        kept = _checked(described.but(size=len(content)), payload)
+    else:
+        kept = keep(asked, payload, described, key)
+    written = shelves.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), check, content)
+    return Response(status=200, headers={
+        "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **key_headers(key),
+    })
+
+
+def keep(asked: S3Request, payload: Payload, described: Object, key: CustomerKey | None) -> Object:
+    """Store a body's content durably, for nobody yet; the same object with what is known of it then."""
+    upload = Upload(asked.body, content=payload)
+    if key is not None:
+        return sse_c.keep(asked.node, upload.pieces, described, key)
+    return _checked(keep_plain(asked, upload.pieces, described), payload)
+
+
+def keep_plain(asked: S3Request, pieces: Pieces, described: Object) -> Object:
+    """The same of any content, without its checksums."""
+    stored = asked.node.keep(pieces, {"pinned": False, "sha256": False})
+    return described.but(
+        cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas, seal={}
+    )
+
+
+def _checked(kept: Object, payload: Payload) -> Object:
+    """With the checksum that the client chose."""
+    algorithm, digests = payload.algorithm, payload.digests
+    sums = {} if algorithm is None else {algorithm.name: encode(digests[algorithm.name])}
+    return kept.but(etag=digests["MD5"].hex(), sums=sums)
+
+
+def key_headers(key: CustomerKey | None) -> dict[str, str]:
+    """What an answer tells of the client's key."""
+    return {} if key is None else key.headers()
+
+
+def check_length(headers: Mapping[str, str], payload: Payload) -> None:
+    """Raises S3Error for a body that nobody said the length of, or that is too long."""
+    if payload.size is None and "transfer-encoding" not in headers:
+        raise S3Error("MissingContentLength")
+    if (payload.size or 0) > MAX_BYTES:
+        raise S3Error("EntityTooLarge", MaxSizeAllowed=str(MAX_BYTES))
+
+
+def describe(asked: S3Request, headers: Mapping[str, str]) -> Object:
+    """What a request says of an object, beside its content. Raises S3Error."""
+    refuse_encryption(headers)
+    acl = acls.of_headers(headers)
+    if acl:
+        access.opening(asked, asked.shelves.bucket(asked.bucket), acl)
+    kept = {name: check_value(name, headers.get(key, "")) for key, name in KEPT_HEADERS.items()}
+    kept["Content-Encoding"] = kept_encoding(headers)
+    return _BLANK.but(
+        headers={name: value for name, value in kept.items() if value}, meta=_metadata(headers), tags=_tags(headers),
+        lock=lock_documents.of_headers(headers, asked.node.stamp_ms()), acl=acl, storage=_storage_class(headers),
+    )
+
+
+def _metadata(headers: Mapping[str, str]) -> dict[str, str]:
+    meta = {key.removeprefix(META): value for key, value in headers.items() if key.startswith(META)}
+    if sum(len(key) + len(value) for key, value in meta.items()) > MAX_META_BYTES:
+        raise S3Error("MetadataTooLarge", MaxSizeAllowed=str(MAX_META_BYTES))
+    for name in meta:
+        if not is_name(META + name):
+            raise S3Error("InvalidArgument", "The name of user metadata must be valid in an HTTP header",
+                          ArgumentName=META + name)
+    return meta
+
+
+def _tags(headers: Mapping[str, str]) -> dict[str, str]:
+    if not (text := headers.get("x-amz-tagging")):
+        return {}
+    try:
+        return check_tags(parse_qsl(text, keep_blank_values=True, errors="strict"), MAX_OBJECT_TAGS)
+    except UnicodeError:
+        raise S3Error("InvalidTag", "x-amz-tagging is URL-encoded UTF-8") from None
+
+
+def _storage_class(headers: Mapping[str, str]) -> str:
+    """Empty for STANDARD."""
+    name = headers.get(STORAGE_CLASS, "").upper()
+    if name and name not in STORAGE_CLASSES:
+        raise S3Error("InvalidStorageClass", StorageClassRequested=headers[STORAGE_CLASS])
+    return "" if name == "STANDARD" else name
+
+
+def refuse_encryption(headers: Mapping[str, str]) -> None:
+    """Content that somebody believes to be encrypted must not be kept as it is. Raises S3Error."""
+    said = {name: value for name, value in headers.items()
+            if name.startswith(ENCRYPTION) and not name.startswith(sse_c.NAMES)}
+    if not said:
+        return
+    kind, has_key = said.pop(ENCRYPTION, ""), any(name.startswith(sse_c.NAMES) for name in headers)
+    if kind not in ENCRYPTIONS or has_key or (kind == "AES256" and said):
+        raise S3Error("InvalidArgument", f"{ENCRYPTION} is one of {', '.join(ENCRYPTIONS)}, and comes with its own "
+                                         "headers only", ArgumentName=ENCRYPTION, ArgumentValue=kind)
+    raise S3Error("NotImplemented", "Only keys that the client sends along encrypt; nothing was stored")
+
+
+# --- reading -----------------------------------------------------------------------------------------
+
+def get(asked: S3Request) -> Response:
+    """GetObject, HeadObject."""
+    query = asked.query
+    if ENCRYPTION in asked.headers:
+        raise S3Error("InvalidArgument", f"{ENCRYPTION} is for requests that write", ArgumentName=ENCRYPTION)
+    if version_id := query.get("versionId", ""):
+        found, data = asked.shelves.object(asked.bucket, asked.key, version_id), None
+    else:
+        found, data = asked.shelves.read(asked.bucket, asked.key, asked.method == "GET")
+    found = access.redact(asked, require_content(asked, found))
+    key = read_key(asked.headers)
+    check_key(found.seal, key)
+    check_read(asked.headers, found)
+    headers = {
+        "Content-Type": "binary/octet-stream", **found.headers, **found.validators, "Accept-Ranges": "bytes",
+        **version_header(found), **lock_documents.to_headers(found.lock), **key_headers(key),
+        **_metadata_headers(found.meta),
+    }
+    if found.storage:
+        headers[STORAGE_CLASS] = found.storage
+    if found.tags:
+        headers["x-amz-tagging-count"] = str(len(found.tags))
+    start, stop, status = select_range(asked, found, headers)
+    if asked.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
+        if "partNumber" in query:
+            headers |= checksum_headers(found.sums_of_part(int(query["partNumber"])))
+        elif status == 200:
+            headers |= checksum_headers(found.sums)
+    for name, value in query.items():
+        if name.startswith("response-") and name.removeprefix("response-") in KEPT_HEADERS:
+            headers[KEPT_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
+    if data is not None and key is None:
+        return Response(data[start:stop], status, headers)
+    return Response(Content(reader(asked, found, key), start, stop - start), status, headers)
+
+
+def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
+    """Older versions stored names from forms that no header can have. As at Amazon, those are only counted."""
+    headers = {META + name: encode_metadata(value) for name, value in meta.items() if is_name(META + name)}
+    if len(headers) < len(meta):
+        headers["x-amz-missing-meta"] = str(len(meta) - len(headers))
+    return headers
+
+
+def require_content(asked: S3Request, found: Object) -> Object:
+    """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
+    if not found.cid:
+        raise S3Error("MethodNotAllowed", headers=found.mark_headers, Method=asked.method, ResourceType="DeleteMarker")
+    return found
+
+
+def reader(asked: S3Request, found: Object, key: CustomerKey | None) -> Read:
+    """What gives an object's bytes as clients know them."""
+    if key is None:
+        return functools.partial(asked.node.read, CID.parse(found.cid))
+    return functools.partial(sse_c.read, asked.node, found, key)
+
+
+def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
+    """The checksum that came with an object, or with a part of it, and of what it is."""
+    headers = {ALGORITHMS[name].header: value for name, value in sums.items() if name in ALGORITHMS}
+    return {**headers, "x-amz-checksum-type": sums.get("type", "FULL_OBJECT")} if headers else {}
+
+
+def version_header(found: Object) -> dict[str, str]:
+    """For buckets that keep versions."""
+    return {} if found.is_null else {"x-amz-version-id": found.version_id}
+
+
+# --- answers -----------------------------------------------------------------------------------------
+
+def answer(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> Response:
+    """A document."""
+    return Response(document(name, content), status, headers, content_type="application/xml")
+
+
+def iso(at_ms: int) -> str:
+    """A time as documents have it."""
+    return _iso(at_ms // 1000)
+
+
+@functools.lru_cache(1024)
+def _iso(at_s: int) -> str:
+    return datetime.fromtimestamp(at_s, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")

@@ -1,0 +1,122 @@
+"""Checksums of multipart uploads: what an upload declares, what its parts keep, and what completing it verifies.
+
+A part gets the checksum of its upload's algorithm when it is written, whether or not the client sends one. Only a
+checksum that nobody announced in time makes CompleteMultipartUpload read the content.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Collection, Mapping, Sequence
+
+from p2pfs.gateway.s3 import rows
+from p2pfs.gateway.s3.checksums import ALGORITHM, ALGORITHMS, TYPE, Part, algorithm_of, combine, named_algorithm
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.copy_object import checksums_of
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.sse_c import CustomerKey
+from p2pfs.gateway.s3.xml_documents import ChosenPart
+
+Sums = dict[str, str]
+"""As `Object.sums`."""
+
+
+def declared(headers: Mapping[str, str]) -> Sums:
+    """The `sums` of a new upload. Raises S3Error InvalidRequest."""
+    name, kind = named_algorithm(headers), headers.get(TYPE, "").upper()
+    if not name:
+        if kind:
+            raise S3Error("InvalidRequest", f"{TYPE} needs {ALGORITHM}")
+        return {}
+    return {name: "", "type": _types(name, kind)[0]}
+
+
+def check_declared(upload: Object, headers: Mapping[str, str], sent: Collection[str], code: str) -> None:
+    """Raises S3Error `code` if a request names another algorithm or type than its upload was created with."""
+    name, named, kind = algorithm_of(upload.sums), named_algorithm(headers), headers.get(TYPE, "").upper()
+    if kind:
+        _types("CRC32", kind)  # which has all types
+    if name and (named not in ("", name) or (sent and name not in sent) or kind not in ("", upload.sums["type"])):
+        raise S3Error(code, f"The upload was created with a {upload.sums['type']} checksum of the algorithm {name}")
+
+
+def with_sums(part: Object, sums: Sums, key: CustomerKey | None) -> Object:
+    """The part with these checksums of its plain content."""
+    if key is None:
+        return part.but(sums=sums)
+    return part.but(sums={}, seal={**part.seal, "sums": key.mask(part.seal, sums)})
+
+
+def known_sums(part: Object, key: CustomerKey | None) -> Sums:
+    """The inverse of `with_sums`; without its key, an encrypted part has none."""
+    return part.sums if key is None else key.mask(part.seal, part.seal.get("sums", {}))
+
+
+def verify(
+    asked: S3Request, upload: Object, chosen: Sequence[ChosenPart], parts: Sequence[Object], key: CustomerKey | None
+) -> tuple[Sums, list[str]]:
+    """Check every checksum of a CompleteMultipartUpload; return the object's `sums` and `part_sums`.
+
+    Raises S3Error InvalidPart, BadDigest, InvalidRequest.
+    """
+    claims = _claims(asked.headers)
+    check_declared(upload, asked.headers, claims, "BadDigest")
+    name = algorithm_of(upload.sums) or named_algorithm(asked.headers) or next(iter(claims), "")
+    needed = {*claims, name} - {""} if not upload.seal else set(claims)
+    of_parts = [_verify_part(asked, it, part, needed, key) for it, part in zip(chosen, parts, strict=True)]
+    name = name or algorithm_of(of_parts[0])
+    kind = upload.sums.get("type") or asked.headers.get(TYPE, "").upper()
+
+    def candidates(name: str) -> list[Sums]:
+        digests = [Part(base64.b64decode(it[name]), part.length) for it, part in zip(of_parts, parts, strict=True)]
+        types = _types(name, kind if name in upload.sums or not upload.sums else "")
+        return [{name: combine(ALGORITHMS[name], it, digests), "type": it} for it in types]
+
+    verified = {it: _matching(it, claim, candidates(it)) for it, claim in claims.items()}
+    if upload.seal or not all(name in it for it in of_parts):
+        return {}, []
+    part_sums = [it[name] for it in of_parts]
+    fits = sum(map(len, part_sums)) <= rows.MAX_PART_SUMS
+    return verified.get(name) or candidates(name)[0], part_sums if fits else []
+
+
+def verify_again(headers: Mapping[str, str], written: Object) -> None:
+    """For a repeated CompleteMultipartUpload, whose parts are gone. Raises S3Error BadDigest."""
+    for name, claim in _claims(headers).items():
+        if name in written.sums:
+            _matching(name, claim, [written.sums])
+
+
+def _claims(headers: Mapping[str, str]) -> Sums:
+    return {name: headers[row.header] for name, row in ALGORITHMS.items() if row.header in headers}
+
+
+def _types(name: str, kind: str) -> tuple[str, ...]:
+    """The types that may be meant, the default first."""
+    types = ALGORITHMS[name].types
+    if kind and kind not in types:
+        raise S3Error("InvalidRequest", f"{TYPE} must be {' or '.join(types)}")
+    return (kind,) if kind else types
+
+
+def _matching(name: str, claim: str, candidates: list[Sums]) -> Sums:
+    for sums in candidates:
+        if claim in (sums[name], sums[name].partition("-")[0]):  # minio-go omits the number of parts
+            return sums
+    raise S3Error("BadDigest", f"{ALGORITHMS[name].header} is not the checksum of the object")
+
+
+def _verify_part(asked: S3Request, chosen: ChosenPart, part: Object, needed: set[str], key: CustomerKey | None) -> Sums:
+    """The part's checksums, `needed` among them."""
+    claims = {name: value for name, value in chosen.checksums.items() if value}
+    sums = known_sums(part, key)
+    if missing := (needed | claims.keys()) - sums.keys():
+        if part.seal and key is None:
+            raise S3Error("InvalidRequest", "Checksums of an encrypted upload cannot be verified without its key")
+        sums = sums | checksums_of(asked, part, key, sorted(missing))
+    for name, value in claims.items():
+        if value != sums[name]:
+            raise S3Error("InvalidPart", f"{ALGORITHMS[name].element} is not the checksum of the part",
+                          PartNumber=str(part.id), ETag=chosen.etag)
+    return sums

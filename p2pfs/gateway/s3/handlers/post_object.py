@@ -1,0 +1,153 @@
+"""PostObject: a browser's form puts an object, as far as a policy in it allows, which somebody with a key has signed.
+
+Source: "Browser-based uploads using POST" and "POST policy" in Amazon S3's documentation.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import string
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+from p2pfs.gateway.s3 import inputs, signing
+from p2pfs.gateway.s3.addressing import check_key
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.form_parser import Form
+from p2pfs.gateway.s3.handlers.objects import MAX_BYTES, describe, keep, version_header
+from p2pfs.gateway.s3.header_text import check_value
+from p2pfs.gateway.s3.payload import Payload
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.sse_c import read_key
+from p2pfs.gateway.s3.xml_documents import document
+
+FREE = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
+"""Fields that a policy need not name; nor those that begin with `x-ignore-`, and checksums."""
+CHECKSUM = "x-amz-checksum-"
+SIGNING = FREE - {"file"}
+"""Without any of these nobody signed: then the bucket has to be open to everybody."""
+
+
+class Limits(NamedTuple):
+    """Bytes that the file may have."""
+
+    least: int = 0
+    most: int = MAX_BYTES
+
+
+def read_form(asked: S3Request) -> None:
+    """Read the fields before the file, verify their signature, and make them the request's inputs. Raises S3Error."""
+    form = Form(asked.body, asked.headers.get("content-type", ""))
+    if not SIGNING.isdisjoint(form.fields):
+        asked.sign(signing.read_form(form.fields))
+        _refuse_unsigned(asked.headers, form)
+    key = form.fields.get("key", "").replace("${filename}", form.filename)
+    if not key:
+        raise S3Error("InvalidArgument", "Bucket POST must contain a field named 'key'", ArgumentName="key")
+    asked.adopt_form(form, check_key(key))
+
+
+def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
+    """A policy covers only fields. An input in a header or in the query would get the signer's permissions, too."""
+    covered = {*inputs.from_form(form.fields), *inputs.SIGNATURE, "x-amz-user-agent"}
+    if unsigned := [name for name in headers if name.startswith("x-amz-") and name not in covered]:
+        raise S3Error("AccessDenied", f"With a signed form, {min(unsigned)} must be a field that its policy names",
+                      HeadersNotSigned=", ".join(sorted(unsigned)))
+
+
+def post(asked: S3Request) -> Response:
+    """PostObject, after `read_form`."""
+    assert asked.form is not None
+    fields, limits = asked.form.fields, Limits()
+    if not SIGNING.isdisjoint(fields):
+        limits = check_policy(fields["policy"], {**fields, "bucket": asked.bucket, "key": asked.key}, datetime.now(UTC))
+    if fields.get("bucket", asked.bucket) != asked.bucket:
+        raise S3Error("InvalidArgument", "The form names another bucket than its URL", ArgumentName="bucket")
+    redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
+    described, key = describe(asked, asked.headers), read_key(asked.headers)
+    asked.shelves.bucket(asked.bucket)
+    sums = {name: value for name, value in asked.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
+    kept = keep(asked, Payload(_Limited(asked.form, limits), sums, None, ("MD5",)), described, key)
+    written = asked.shelves.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), lambda newest: None)
+    return _respond(asked, written, redirect, fields.get("success_action_status", ""))
+
+
+class _Limited:
+    """A file, if it is neither shorter nor longer than allowed."""
+
+    def __init__(self, form: Form, limits: Limits) -> None:
+        self._form = form
+        self._limits = limits
+        self._size = 0
+
+    def read(self, size: int) -> bytes:
+        piece = self._form.read(size)
+        self._size += len(piece)
+        if self._size > self._limits.most:
+            raise S3Error("EntityTooLarge", MaxSizeAllowed=str(self._limits.most))
+        if not piece and self._size < self._limits.least:
+            raise S3Error("EntityTooSmall", f"The file has {self._size} bytes; {self._limits.least} are wanted",
+                          MinSizeAllowed=str(self._limits.least))
+        return piece
+
+
+def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> Limits:
+    """Go on only if the policy names each field, and all that it says is true. Raises S3Error."""
+    try:
+        policy = json.loads(base64.b64decode(text, validate=True))
+        expires = datetime.strptime(policy["expiration"].partition(".")[0].rstrip("Z"), "%Y-%m-%dT%H:%M:%S")
+        conditions = [_condition(it) for it in policy["conditions"]]
+    except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError):
+        raise S3Error("InvalidPolicyDocument", "The policy is JSON in base64, with an expiration such as "
+                      "2030-01-31T12:00:00Z and conditions: eq, starts-with, content-length-range") from None
+    if now > expires.replace(tzinfo=UTC):
+        raise S3Error("AccessDenied", "Invalid according to Policy: Policy expired.")
+    limits, named = Limits(), set(FREE)
+    for kind, name, value in conditions:
+        if kind == "content-length-range":
+            limits = Limits(max(limits.least, name), min(limits.most, value))
+            continue
+        named.add(name)
+        found = fields.get(name, "")
+        # Browsers use the last of several content types, so each has to match.
+        items = [it.strip() for it in found.split(",")] if name == "content-type" else [found]
+        if not (all(it.startswith(value) for it in items) if kind == "starts-with" else found == value):
+            raise S3Error("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {name}")
+    if extra := [name for name in fields if name not in named and not name.startswith(("x-ignore-", CHECKSUM))]:
+        raise S3Error("AccessDenied", f"Invalid according to Policy: Extra input fields: {min(extra)}")
+    return limits
+
+
+def _condition(it: Any) -> tuple[str, Any, Any]:
+    """Kind, field and value; or `content-length-range`, least and most. Raises ValueError, TypeError."""
+    if isinstance(it, dict):
+        (name, value), = it.items()
+        kind, name = "eq", f"${name}"
+    else:
+        kind, name, value = it
+        kind = kind.lower()
+    if kind == "content-length-range":
+        return kind, int(name), int(value)
+    if kind not in ("eq", "starts-with") or not name.startswith("$") or not isinstance(value, str):
+        raise ValueError(f"{kind!r} is no condition")
+    return kind, name[1:].lower(), value
+
+
+def _respond(asked: S3Request, written: Object, redirect: str, status: str) -> Response:
+    bucket_url = f"{asked.request.scheme}://{asked.headers.get('host', '')}{asked.path.rstrip('/')}"
+    etag, location = written.validators["ETag"], f"{bucket_url}/{quote(asked.key)}"
+    headers = {"ETag": etag, "Location": location, **version_header(written)}
+    if redirect:
+        url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")
+        query = urlencode({"bucket": asked.bucket, "key": asked.key, "etag": etag})
+        location = f"{url}{'&' if '?' in url else '?'}{query}{hash}{fragment}"
+        return Response(status=303, headers={**headers, "Location": location})
+    if status == "201":
+        result = [("Location", location), ("Bucket", asked.bucket), ("Key", asked.key), ("ETag", etag)]
+        return Response(document("PostResponse", result, namespace=""), 201, headers, content_type="application/xml")
+    return Response(status=200 if status == "200" else 204, headers=headers)

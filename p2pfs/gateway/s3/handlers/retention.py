@@ -1,0 +1,74 @@
+"""Object lock: the default of a bucket, and how long a version has to stay."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs.core.meta import object_lock
+from p2pfs.gateway.s3 import lock_documents
+from p2pfs.gateway.s3.access import may_bypass_governance
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.objects import answer, require_content
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.response import Response
+from p2pfs.gateway.s3.rows import Object
+
+
+def configuration(asked: S3Request) -> Response:
+    """GetObjectLockConfiguration, PutObjectLockConfiguration."""
+    bucket = asked.shelves.bucket(asked.bucket)
+    if asked.method == "GET":
+        if not bucket.lock:
+            raise S3Error("ObjectLockConfigurationNotFoundError", BucketName=asked.bucket)
+        rule = [(name.capitalize(), bucket.lock[name]) for name in ("mode", "days", "years") if name in bucket.lock]
+        return answer("ObjectLockConfiguration", [
+            ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", rule)] if rule else None),
+        ])
+    if bucket.versioning != "Enabled":
+        raise S3Error("InvalidBucketState", "Versioning must be 'Enabled' on the bucket to apply Object Lock")
+    asked.shelves.set(bucket, "versioning", lock=lock_documents.read_configuration(asked.document()))
+    return Response(status=200)
+
+
+def retention(asked: S3Request) -> Response:
+    """GetObjectRetention, PutObjectRetention."""
+    found = _lockable(asked)
+    if asked.method == "GET":
+        if "mode" not in found.lock:
+            raise S3Error("NoSuchObjectLockConfiguration", Key=asked.key)
+        return answer("Retention", [
+            ("Mode", found.lock["mode"]), ("RetainUntilDate", lock_documents.date(found.lock["until"])),
+        ])
+    now_ms = asked.node.confirmed_ms()
+    may_bypass = may_bypass_governance(asked, asked.key, asked.query.get("versionId", ""))
+    wanted = lock_documents.read_retention(asked.document(), asked.node.stamp_ms())
+
+    def change(it: Object) -> Object:
+        if not object_lock.may_become(it.lock, wanted, now_ms, may_bypass):
+            raise lock_documents.denied("The retention of this version can only be made longer", now_ms)
+        return it.but(lock={**_only(it.lock, "hold"), **wanted})
+
+    asked.shelves.describe(asked.bucket, found, change)
+    return Response(status=200)
+
+
+def legal_hold(asked: S3Request) -> Response:
+    """GetObjectLegalHold, PutObjectLegalHold."""
+    found = _lockable(asked)
+    if asked.method == "GET":
+        return answer("LegalHold", [("Status", "ON" if found.lock.get("hold") else "OFF")])
+    wanted = lock_documents.read_hold(asked.document())
+    asked.shelves.describe(
+        asked.bucket, found, lambda it: it.but(lock={**_only(it.lock, "mode", "until"), **wanted})
+    )
+    return Response(status=200)
+
+
+def _lockable(asked: S3Request) -> Object:
+    """The version that is meant, where versions can be locked. Raises S3Error."""
+    lock_documents.check_bucket(asked.shelves.bucket(asked.bucket), {"hold": True})
+    return require_content(asked, asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
+
+
+def _only(lock: dict[str, Any], *names: str) -> dict[str, Any]:
+    return {name: lock[name] for name in names if name in lock}

@@ -1,0 +1,77 @@
+"""Brings the inputs of a request into one form, whether they came as headers, in the query or as fields of a form.
+
+Handlers and policies see only the result: headers by their names in lower case, and the remaining query parameters.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping
+from urllib.parse import parse_qsl, urlencode
+
+from p2pfs.gateway.s3.checksums import ALGORITHMS, encode
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.xml_documents import read_tagging
+
+HEADERS_IN_QUERY = ("x-amz-", "content-type", "content-md5")
+"""Prefixes of the headers that SDKs move into the query of a presigned URL."""
+SIGNATURE = frozenset((
+    "awsaccesskeyid", "signature", "x-amz-algorithm", "x-amz-credential", "x-amz-date", "x-amz-expires",
+    "x-amz-signedheaders", "x-amz-signature", "x-amz-content-sha256",
+))
+"""Parameters and fields that only `signing` reads."""
+_SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
+_SURROGATE = re.compile("[\udc80-\udcff]")
+
+
+def from_query(method: str, raw_query: str, headers: dict[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+    """The query parameters and the headers of a request. Raises S3Error InvalidArgument."""
+    query: dict[str, str] = {}
+    moved: dict[str, str] = {}
+    for name, value in parse_qsl(raw_query, keep_blank_values=True, errors="surrogateescape"):
+        if _SURROGATE.search(name + value):
+            if method not in ("GET", "HEAD"):
+                raise S3Error("InvalidArgument", "The query is not UTF-8")
+            name, value = _SURROGATE.sub("\ufffd", name), _SURROGATE.sub("\ufffd", value)
+        lower = name.lower()
+        if lower in SIGNATURE or name == "Expires":
+            continue
+        if lower.startswith(HEADERS_IN_QUERY):
+            add(moved, [(lower, value)])
+        elif method in ("GET", "HEAD") and name != "versionId":
+            query[name] = value  # pages repeat parameters of their own
+        else:
+            add(query, [(name, value)])
+    if not moved:
+        return query, headers
+    if method == "PUT":
+        _drop_placeholder_checksum(moved)
+    # A header wins where it has the same bytes: its text is Latin-1, that of the query UTF-8.
+    differing = {name: value for name, value in moved.items() if headers.get(name) != value.encode().decode("latin-1")}
+    return query, add(dict(headers), differing.items())
+
+
+def _drop_placeholder_checksum(moved: dict[str, str]) -> None:
+    """The JavaScript SDK presigns a PUT before it has the body, and puts the checksum of no bytes into the URL."""
+    algorithm = ALGORITHMS.get(moved.get(_SDK_ALGORITHM, "").upper())
+    if algorithm is not None and moved.get(algorithm.header) in (None, encode(algorithm.new().digest())):
+        del moved[_SDK_ALGORITHM]
+        moved.pop(algorithm.header, None)
+
+
+def from_form(fields: Mapping[str, str]) -> dict[str, str]:
+    """The headers that a PutObject with the same meaning would have. Raises S3Error."""
+    headers = {name: value for name, value in fields.items() if name not in SIGNATURE}
+    if acl := headers.pop("acl", ""):
+        add(headers, [("x-amz-acl", acl)])
+    if tagging := headers.pop("tagging", ""):
+        add(headers, [("x-amz-tagging", urlencode(read_tagging(tagging.encode())))])
+    return headers
+
+
+def add(inputs: dict[str, str], more: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Add to `inputs` and return it. Raises S3Error InvalidArgument for a name with two different values."""
+    for name, value in more:
+        if inputs.setdefault(name, value) != value:
+            raise S3Error("InvalidArgument", f"{name} is given twice, with different values", ArgumentName=name)
+    return inputs

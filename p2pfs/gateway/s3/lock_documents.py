@@ -1,0 +1,111 @@
+"""Object lock as S3 clients write it: in headers with an upload, and in documents afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from p2pfs.core.meta.object_lock import DAYS_OF_YEAR, MODES
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.rows import Bucket
+from p2pfs.gateway.s3.xml_documents import number_at, read, value_at
+
+MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-date", "x-amz-object-lock-legal-hold"
+BYPASS = "x-amz-bypass-governance-retention"
+MAX_DAYS = 100 * DAYS_OF_YEAR
+LAST_MS = 253_402_300_799_999
+"""The end of the year 9999. A date just before it is rounded up when it is read."""
+_HOLDS = {"ON": {"hold": True}, "OFF": {}}
+
+
+def of_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
+    """The lock that an upload asks for. Raises S3Error InvalidArgument."""
+    mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD, "OFF")
+    if (mode is None) != (until is None):
+        raise S3Error("InvalidArgument", f"{MODE} and {UNTIL} go together", ArgumentName=MODE)
+    if hold not in _HOLDS:
+        raise S3Error("InvalidArgument", f"{HOLD} is ON or OFF", ArgumentName=HOLD, ArgumentValue=hold)
+    if mode is None or until is None:
+        return {**_HOLDS[hold]}
+    try:
+        return {**_retention(mode, until, now_ms), **_HOLDS[hold]}
+    except ValueError as error:
+        raise S3Error("InvalidArgument", str(error), ArgumentName=MODE) from None
+
+
+def to_headers(lock: Mapping[str, Any]) -> dict[str, str]:
+    """What an answer tells of it."""
+    told = {MODE: lock["mode"], UNTIL: date(lock["until"])} if "mode" in lock else {}
+    return {**told, HOLD: "ON"} if lock.get("hold") else told
+
+
+def check_bucket(bucket: Bucket, lock: Mapping[str, Any]) -> None:
+    """Go on only if something may be locked so there. Raises S3Error InvalidRequest."""
+    if lock and not bucket.lock:
+        raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
+
+
+def denied(text: str, confirmed_ms: int | None) -> S3Error:
+    """The error for what a lock forbids at that time."""
+    unconfirmed = "; no retention ends while the time is not confirmed, see p2pfs-cli status"
+    return S3Error("AccessDenied", text + unconfirmed if confirmed_ms is None else text)
+
+
+def read_configuration(body: bytes) -> dict[str, Any]:
+    """Of a bucket: the default for new versions. Raises S3Error MalformedXML, InvalidRetentionPeriod."""
+    root = read(body, "ObjectLockConfiguration", "ObjectLockEnabled Rule Rule/DefaultRetention "
+                "Rule/DefaultRetention/Mode Rule/DefaultRetention/Days Rule/DefaultRetention/Years")
+    if value_at(root, "ObjectLockEnabled") != "Enabled":
+        raise S3Error("MalformedXML", "ObjectLockEnabled is Enabled")
+    rule = root.find("Rule/DefaultRetention")
+    if rule is None:
+        return {"is_on": True}
+    units = [name for name in ("Days", "Years") if rule.find(name) is not None]
+    if len(units) != 1 or value_at(rule, "Mode") not in MODES:
+        raise S3Error("MalformedXML", f"DefaultRetention has a Mode, {' or '.join(MODES)}, and either Days or Years")
+    if value_at(rule, units[0]).startswith("-"):
+        raise S3Error("InvalidRetentionPeriod")
+    length = number_at(rule, units[0])
+    if not 0 < length * (DAYS_OF_YEAR if units == ["Years"] else 1) <= MAX_DAYS:
+        raise S3Error("InvalidRetentionPeriod")
+    return {"is_on": True, "mode": value_at(rule, "Mode"), units[0].lower(): length}
+
+
+def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
+    """Of a version; empty: none. Raises S3Error MalformedXML."""
+    root = read(body, "Retention", "Mode RetainUntilDate")
+    if not len(root):
+        return {}
+    try:
+        return _retention(value_at(root, "Mode"), value_at(root, "RetainUntilDate"), now_ms)
+    except ValueError as error:
+        raise S3Error("MalformedXML", str(error)) from None
+
+
+def read_hold(body: bytes) -> dict[str, Any]:
+    """Of a version; empty: none. Raises S3Error MalformedXML."""
+    status = value_at(read(body, "LegalHold", "Status"), "Status")
+    if status not in _HOLDS:
+        raise S3Error("MalformedXML", "Status is ON or OFF")
+    return _HOLDS[status]
+
+
+def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
+    """Raises ValueError."""
+    if mode not in MODES:
+        raise ValueError(f"A retention's mode is {' or '.join(MODES)}")
+    try:
+        time = datetime.fromisoformat(until)
+        until_ms = int((time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
+    except (OverflowError, ValueError):
+        raise ValueError("The date of a retention is written like 2030-01-31T12:00:00Z") from None
+    if until_ms <= now_ms:
+        raise ValueError("The date of a retention must be in the future")
+    return {"mode": mode, "until": until_ms}
+
+
+def date(at_ms: int) -> str:
+    """As documents and headers have it."""
+    time = datetime.fromtimestamp(min(at_ms, LAST_MS) / 1000, UTC)
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")

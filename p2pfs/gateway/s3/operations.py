@@ -1,0 +1,185 @@
+"""The S3 operations: how each is selected, who may call it, which inputs it takes, and its handler."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from p2pfs.core.auth.rights import Right
+from p2pfs.gateway.s3.checksums import ALGORITHMS
+from p2pfs.gateway.s3.handlers import (
+    access_control,
+    bucket_settings,
+    copy_object,
+    cors,
+    delete_object,
+    lifecycle,
+    list_objects,
+    list_uploads,
+    list_versions,
+    multipart,
+    object_attributes,
+    objects,
+    post_object,
+    retention,
+)
+from p2pfs.gateway.s3.request import NOTHING, S3Request
+from p2pfs.gateway.s3.response import Response
+
+READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
+SERVICE, BUCKET, OBJECT = "service", "bucket", "object"
+
+
+class Operation(NamedTuple):
+    """An operation of Amazon's S3 API."""
+
+    name: str
+    method: str
+    target: str
+    """What the path names: SERVICE, BUCKET or OBJECT."""
+    subresource: str
+    """The query parameter that selects the operation; empty for the target's default operation."""
+    needs: Right
+    """NOTHING: the handler authorizes the request itself."""
+    action: str
+    """Its name in policies."""
+    handler: Callable[[S3Request], Response]
+    inputs: tuple[str, ...] = ()
+    """Query parameters (`?name`) and headers. A trailing `*` matches any rest. Not listed are the headers that
+    `routing` lets through for every operation."""
+
+
+def _amz(names: str) -> tuple[str, ...]:
+    return tuple(f"x-amz-{name}" for name in names.split())
+
+
+def _query(names: str) -> tuple[str, ...]:
+    return tuple(f"?{name}" for name in names.split())
+
+
+_CHECKSUMS = tuple(algorithm.header for algorithm in ALGORITHMS.values())
+_BODY = (*_CHECKSUMS, *_amz("sdk-checksum-algorithm checksum-algorithm checksum-type decoded-content-length trailer"))
+_ACL = _amz("acl grant-read grant-write grant-read-acp grant-write-acp grant-full-control")
+_CUSTOMER_KEY = tuple(f"x-amz-server-side-encryption-customer-{name}" for name in ("algorithm", "key", "key-md5"))
+_NEW_OBJECT = (*_ACL, *_CUSTOMER_KEY, *_amz(
+    "meta-* storage-class tagging object-lock-mode object-lock-retain-until-date object-lock-legal-hold "
+    "server-side-encryption server-side-encryption-aws-kms-key-id"  # `objects.refuse_encryption` explains these two
+))
+_SOURCE = (
+    *(name.replace("x-amz-", "x-amz-copy-source-") for name in _CUSTOMER_KEY),
+    *_amz("copy-source copy-source-if-match copy-source-if-none-match copy-source-if-modified-since "
+          "copy-source-if-unmodified-since source-expected-bucket-owner"),
+)
+_DIRECTIVES = _amz("metadata-directive tagging-directive object-annotation-directive")
+_CONDITIONS = ("if-match", "if-none-match")
+_VERSION = _query("versionId")
+_BYPASS = _amz("bypass-governance-retention")
+_LISTING = _query("prefix delimiter encoding-type")
+_READ = (*_VERSION, *_query("partNumber response-*"), *_CONDITIONS, *_CUSTOMER_KEY, *_amz("checksum-mode"))
+_PART = (*_query("partNumber"), *_CUSTOMER_KEY, *multipart.REPEATED)
+
+OPERATIONS = (
+    Operation("ListBuckets", "GET", SERVICE, "", READ, "ListAllMyBuckets", list_objects.buckets,
+              _query("prefix max-buckets continuation-token bucket-region")),
+
+    Operation("CreateBucket", "PUT", BUCKET, "", STORE, "CreateBucket", bucket_settings.make,
+              (*_ACL, *_amz("bucket-object-lock-enabled object-ownership bucket-namespace decoded-content-length"))),
+    Operation("HeadBucket", "HEAD", BUCKET, "", READ, "ListBucket", bucket_settings.head),
+    Operation("DeleteBucket", "DELETE", BUCKET, "", STORE, "DeleteBucket", bucket_settings.remove),
+    Operation("ListObjects", "GET", BUCKET, "", READ, "ListBucket", list_objects.objects,
+              (*_LISTING, *_query("max-keys marker list-type continuation-token start-after fetch-owner"))),
+    Operation("ListObjectVersions", "GET", BUCKET, "versions", READ, "ListBucketVersions", list_versions.listing,
+              (*_LISTING, *_query("max-keys key-marker version-id-marker"))),
+    Operation("ListMultipartUploads", "GET", BUCKET, "uploads", READ, "ListBucketMultipartUploads", list_uploads.listing,
+              (*_LISTING, *_query("max-uploads key-marker upload-id-marker"))),
+    Operation("DeleteObjects", "POST", BUCKET, "delete", NOTHING, "", delete_object.delete_many, (*_BODY, *_BYPASS)),
+    Operation("PostObject", "POST", BUCKET, "", STORE, "PutObject", post_object.post,
+              (*_NEW_OBJECT, *_CHECKSUMS, *_amz("checksum-algorithm"))),
+    Operation("Preflight", "OPTIONS", BUCKET, "", NOTHING, "", cors.preflight),
+
+    Operation("GetBucketLocation", "GET", BUCKET, "location", READ, "GetBucketLocation", bucket_settings.location),
+    Operation("GetBucketAcl", "GET", BUCKET, "acl", READ, "GetBucketAcl", access_control.acl),
+    Operation("PutBucketAcl", "PUT", BUCKET, "acl", STORE, "PutBucketAcl", access_control.acl, (*_BODY, *_ACL)),
+    Operation("GetBucketPolicy", "GET", BUCKET, "policy", READ, "GetBucketPolicy", access_control.policy),
+    Operation("PutBucketPolicy", "PUT", BUCKET, "policy", ADMINISTER, "PutBucketPolicy", access_control.policy, _BODY),
+    Operation("DeleteBucketPolicy", "DELETE", BUCKET, "policy", ADMINISTER, "DeleteBucketPolicy", access_control.policy),
+    Operation("GetBucketPolicyStatus", "GET", BUCKET, "policyStatus", READ, "GetBucketPolicyStatus",
+              access_control.policy_status),
+    Operation("GetBucketVersioning", "GET", BUCKET, "versioning", READ, "GetBucketVersioning", bucket_settings.versioning),
+    Operation("PutBucketVersioning", "PUT", BUCKET, "versioning", ADMINISTER, "PutBucketVersioning",
+              bucket_settings.versioning, _BODY),
+    Operation("GetObjectLockConfiguration", "GET", BUCKET, "object-lock", READ, "GetBucketObjectLockConfiguration",
+              retention.configuration),
+    Operation("PutObjectLockConfiguration", "PUT", BUCKET, "object-lock", ADMINISTER,
+              "PutBucketObjectLockConfiguration", retention.configuration, _BODY),
+    # Settings with Get, Put and Delete. At Amazon, the Put action also covers Delete.
+    *(operation for name, subresource, action, handler in (
+        ("PublicAccessBlock", "publicAccessBlock", "BucketPublicAccessBlock", access_control.public_access_block),
+        ("BucketOwnershipControls", "ownershipControls", "BucketOwnershipControls", access_control.ownership),
+        ("BucketTagging", "tagging", "BucketTagging", bucket_settings.tagging),
+        ("BucketLifecycle", "lifecycle", "LifecycleConfiguration", lifecycle.configuration),
+        ("BucketCors", "cors", "BucketCORS", cors.configuration),
+    ) for operation in (
+        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", handler),
+        Operation(f"Put{name}", "PUT", BUCKET, subresource, ADMINISTER, f"Put{action}", handler, _BODY),
+        Operation(f"Delete{name}", "DELETE", BUCKET, subresource, ADMINISTER, f"Put{action}", handler),
+    )),
+    # Settings that no bucket has, or that are the same for all. Clients read them; a Put gets 501.
+    *(operation for name, subresource, action, delete_action in (
+        ("BucketWebsite", "website", "BucketWebsite", "DeleteBucketWebsite"),
+        ("BucketReplication", "replication", "ReplicationConfiguration", "PutReplicationConfiguration"),
+        ("BucketEncryption", "encryption", "EncryptionConfiguration", "PutEncryptionConfiguration"),
+    ) for operation in (
+        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.lacking),
+        Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.lacking, _BODY),
+        Operation(f"Delete{name}", "DELETE", BUCKET, subresource, READ, delete_action, bucket_settings.lacking),
+    )),
+    *(operation for name, subresource, action in (
+        ("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration"),
+        ("BucketLogging", "logging", "BucketLogging"),
+        ("BucketNotificationConfiguration", "notification", "BucketNotification"),
+        ("BucketRequestPayment", "requestPayment", "BucketRequestPayment"),
+    ) for operation in (
+        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.fixed),
+        Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.fixed, _BODY),
+    )),
+
+    Operation("GetObject", "GET", OBJECT, "", READ, "GetObject", objects.get, _READ),
+    Operation("HeadObject", "HEAD", OBJECT, "", READ, "GetObject", objects.get, _READ),
+    Operation("PutObject", "PUT", OBJECT, "", STORE, "PutObject", objects.put, (*_BODY, *_NEW_OBJECT, *_CONDITIONS)),
+    Operation("CopyObject", "PUT", OBJECT, "", STORE, "PutObject", copy_object.copy,
+              (*_SOURCE, *_NEW_OBJECT, *_CONDITIONS, *_DIRECTIVES, *_amz("checksum-algorithm"))),
+    Operation("DeleteObject", "DELETE", OBJECT, "", STORE, "DeleteObject", delete_object.delete,
+              (*_VERSION, *_BYPASS, "if-match", *_amz("if-match-size if-match-last-modified-time"))),
+    Operation("Preflight", "OPTIONS", OBJECT, "", NOTHING, "", cors.preflight),
+
+    Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes", object_attributes.attributes,
+              (*_VERSION, *_CUSTOMER_KEY, *_amz("object-attributes max-parts part-number-marker"))),
+    Operation("GetObjectAcl", "GET", OBJECT, "acl", READ, "GetObjectAcl", access_control.acl, _VERSION),
+    Operation("PutObjectAcl", "PUT", OBJECT, "acl", STORE, "PutObjectAcl", access_control.acl, (*_VERSION, *_BODY, *_ACL)),
+    Operation("GetObjectTagging", "GET", OBJECT, "tagging", READ, "GetObjectTagging", bucket_settings.tagging, _VERSION),
+    Operation("PutObjectTagging", "PUT", OBJECT, "tagging", STORE, "PutObjectTagging", bucket_settings.tagging,
+              (*_VERSION, *_BODY)),
+    Operation("DeleteObjectTagging", "DELETE", OBJECT, "tagging", STORE, "DeleteObjectTagging", bucket_settings.tagging,
+              _VERSION),
+    Operation("GetObjectRetention", "GET", OBJECT, "retention", READ, "GetObjectRetention", retention.retention,
+              _VERSION),
+    Operation("PutObjectRetention", "PUT", OBJECT, "retention", STORE, "PutObjectRetention", retention.retention,
+              (*_VERSION, *_BODY, *_BYPASS)),
+    Operation("GetObjectLegalHold", "GET", OBJECT, "legal-hold", READ, "GetObjectLegalHold", retention.legal_hold,
+              _VERSION),
+    Operation("PutObjectLegalHold", "PUT", OBJECT, "legal-hold", ADMINISTER, "PutObjectLegalHold",
+              retention.legal_hold, (*_VERSION, *_BODY)),
+
+    Operation("CreateMultipartUpload", "POST", OBJECT, "uploads", STORE, "PutObject", multipart.begin,
+              (*_NEW_OBJECT, *_amz("checksum-algorithm checksum-type"))),
+    Operation("UploadPart", "PUT", OBJECT, "uploadId", STORE, "PutObject", multipart.put_part, (*_PART, *_BODY)),
+    Operation("UploadPartCopy", "PUT", OBJECT, "uploadId", STORE, "PutObject", multipart.put_part,
+              (*_PART, *_SOURCE, *_amz("copy-source-range"))),
+    Operation("ListParts", "GET", OBJECT, "uploadId", READ, "ListMultipartUploadParts", multipart.parts,
+              (*_query("max-parts part-number-marker"), *_CUSTOMER_KEY)),
+    Operation("CompleteMultipartUpload", "POST", OBJECT, "uploadId", STORE, "PutObject", multipart.complete,
+              (*_BODY, *_CONDITIONS, *_CUSTOMER_KEY, *multipart.REPEATED, *_amz("mp-object-size"))),
+    Operation("AbortMultipartUpload", "DELETE", OBJECT, "uploadId", STORE, "AbortMultipartUpload", multipart.abort,
+              _amz("if-match-initiated-time")),
+)

@@ -1,0 +1,271 @@
+"""Bucket policies, evaluated as IAM defines them. Access keys are the users of one account.
+
+`validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
+evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
+
+Source: "Policies and permissions in Amazon S3", and "IAM JSON policy elements" in AWS's documentation.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import re
+from collections.abc import Callable, Iterator
+from typing import Any, NamedTuple
+
+from p2pfs.gateway.s3.acls import OWNER_ID
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.policy_actions import BUCKET_CHANGES, ON_BUCKETS, ON_OBJECTS
+from p2pfs.gateway.s3.policy_conditions import Condition, Context, Value, any_of, as_pattern, matches, negate
+
+ARN = "arn:aws:s3:::"
+MAX_BYTES = 12 * 1024
+MAX_READINGS = 8
+VERSIONS = ("2008-10-17", "2012-10-17")
+_ELEMENTS = frozenset(("Sid", "Effect", "Principal", "Action", "NotAction", "Resource", "NotResource", "Condition"))
+_ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
+_USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
+
+RoleOf = Callable[[str], str | None]
+"""The role of an access key; None: there is no such key."""
+
+
+class Statement(NamedTuple):
+    """Of a policy."""
+
+    is_allow: bool
+    principals: tuple[str, ...]
+    actions: dict[bool, list[str]]
+    """Patterns in lower case: of Action under False, of NotAction under True."""
+    resources: dict[bool, list[Value]]
+    """Likewise."""
+    conditions: tuple[Condition, ...]
+
+    def applies(self, who: str, action: str, resource: str, context: Context) -> bool:
+        """To this request? `who` is an access key; empty: anonymous."""
+        return (
+            self._counts(any_of(self._is_principal(it, who) for it in self.principals))
+            and self.covers(action, resource, context)
+            and all(self._counts(it.holds(context)) for it in self.conditions)
+        )
+
+    def covers(self, action: str, resource: str, context: Context) -> bool:
+        """Regardless of principal and conditions."""
+        return self._has_action(action) and self._counts(*(
+            negate(any_of(it.test(ARN + resource, matches, context) for it in values), is_negated)
+            for is_negated, values in self.resources.items()
+        ))
+
+    def names(self, action: str) -> bool:
+        """Is the action listed without a wildcard?"""
+        return f"s3:{action}".lower() in self.actions.get(False, ())
+
+    @property
+    def is_public(self) -> bool:
+        """By Amazon's definition."""
+        return self.is_allow and "*" in self.principals and not any(it.limits_callers for it in self.conditions)
+
+    def _has_action(self, action: str) -> bool:
+        return self._counts(*(
+            is_negated != any(matches(f"s3:{action}".lower(), it) for it in patterns)
+            for is_negated, patterns in self.actions.items()
+        ))
+
+    def _counts(self, *results: bool | None) -> bool:
+        """Fail closed where an element cannot be evaluated, or contradicts its `Not` form."""
+        return all(results) if self.is_allow else any(it is not False for it in results)
+
+    def _is_principal(self, principal: str, who: str) -> bool | None:
+        if principal == "*" or not who:
+            return principal == "*"
+        if _access_key(principal) == who:
+            return True
+        if _ACCOUNT.fullmatch(principal):
+            return not self.is_allow  # an Allow delegates to the account, where the key's role decides
+        return None if "*" in principal or "?" in principal else False
+
+    def errors(self, bucket: str, role_of: RoleOf) -> Iterator[str]:
+        """Why a new policy of this bucket may not contain it."""
+        if len(self.actions) > 1 or len(self.resources) > 1:
+            yield "A statement has either Action or NotAction, and either Resource or NotResource"
+        for pattern in (it for patterns in self.actions.values() for it in patterns):
+            if not any(matches(f"s3:{it}".lower(), pattern) for it in ON_BUCKETS | ON_OBJECTS):
+                yield f"Policy has invalid action {pattern}"
+        for value in (it for values in self.resources.values() for it in values):
+            yield from value.errors()
+            if not _is_in_bucket(value.text, bucket):
+                yield f"Policy has invalid resource {value.text}: expected {ARN}{bucket} or {ARN}{bucket}/KEY"
+        if not self.is_allow and False in self.resources and not self._has_target(bucket):
+            yield f"Action does not apply to any resource in a Deny: objects are {ARN}{bucket}/*"
+        for condition in self.conditions:
+            yield from condition.errors()
+        for principal in self.principals:
+            yield from self._principal_errors(principal, role_of)
+
+    def _has_target(self, bucket: str) -> bool:
+        texts = [it.text for it in self.resources[False]]
+        return (
+            any(matches(ARN + bucket, as_pattern(it)) for it in texts) and any(map(self._has_action, ON_BUCKETS))
+        ) or (any("/" in it or "*" in it for it in texts) and any(map(self._has_action, ON_OBJECTS)))
+
+    def _principal_errors(self, principal: str, role_of: RoleOf) -> Iterator[str]:
+        if _ACCOUNT.fullmatch(principal):
+            return
+        key = _access_key(principal)
+        role = role_of(key) if key else None
+        if role is None and principal != "*":
+            yield f"Invalid principal in policy: {principal} is not an existing access key or an account"
+        if self.is_allow and role != "admin":
+            for action in sorted(filter(self.names, BUCKET_CHANGES)):
+                yield f"A policy cannot allow s3:{action}: that takes an access key with the role admin"
+
+
+def _access_key(principal: str) -> str:
+    match = _USER.fullmatch(principal)
+    return match[1] if match else ""
+
+
+def _is_in_bucket(resource: str, bucket: str) -> bool:
+    name, slash, _ = resource.removeprefix(ARN).partition("/")
+    if not slash and "*" in name:  # the star may reach into the key
+        name = name.partition("*")[0] + "*"
+    return (resource == "*" or resource.startswith(ARN)) and matches(bucket, as_pattern(name))
+
+
+# --- evaluation --------------------------------------------------------------------------------------
+
+def decide(policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False) -> bool | None:
+    """True: allowed; False: denied, which overrides everything; None: the policy says nothing.
+
+    `by_name`: an Allow counts only if it lists the action without a wildcard.
+    """
+    allowed = True
+    for statements in _readings(policy):
+        found = [it for it in statements if it.applies(who, action, resource, context)]
+        if not all(it.is_allow for it in found):
+            return False
+        allowed &= any(not by_name or it.names(action) for it in found)
+    return allowed or None
+
+
+def is_public(policy: str) -> bool:
+    """Does it allow anything to everybody?"""
+    return any(it.is_public for statements in _readings(policy) for it in statements)
+
+
+def is_public_object(policy: str, resource: str) -> bool:
+    """Does it allow everybody to read this object?"""
+    return all(
+        any(it.is_public and it.covers("GetObject", resource, lambda key: None) for it in statements)
+        for statements in _readings(policy)
+    )
+
+
+_DENY_ALL = Statement(False, ("*",), {False: ["*"]}, {False: [Value("*", False)]}, ())
+
+
+@functools.lru_cache(256)
+def _readings(policy: str) -> tuple[tuple[Statement, ...], ...]:
+    """The statements of a stored policy, once for each choice among duplicate JSON keys. All readings must allow."""
+    if not policy:
+        return ((),)
+    readings = []
+    for choice in range(MAX_READINGS):
+        with contextlib.suppress(S3Error):
+            if (statements := _statements(_load(policy, choice))) not in readings:
+                readings.append(statements)
+    return tuple(readings) or ((_DENY_ALL,),)
+
+
+# --- parsing -----------------------------------------------------------------------------------------
+
+def validate(policy: str, bucket: str, role_of: RoleOf) -> None:
+    """Check a policy that is being put. Raises S3Error MalformedPolicy."""
+    if len(policy) > MAX_BYTES:
+        raise _malformed(f"The policy is longer than {MAX_BYTES} bytes")
+    document = _load(policy, None)
+    statements = _statements(document)
+    if not statements:  # older versions stored such policies, which say nothing
+        raise _malformed("The policy has no Statement")
+    if unknown := document.keys() - {"Version", "Id", "Statement"}:
+        raise _malformed(f"Unknown element {min(unknown)}")
+    if document.get("Version", VERSIONS[0]) not in VERSIONS:
+        raise _malformed(f"Version is {' or '.join(VERSIONS)}")
+    role_of = functools.cache(role_of)
+    for statement in statements:
+        for error in statement.errors(bucket, role_of):
+            raise _malformed(error)
+
+
+def _malformed(message: str) -> S3Error:
+    return S3Error("MalformedPolicy", message[:500])
+
+
+def _load(policy: str, choice: int | None) -> dict[str, Any]:
+    """`choice`: which value of a duplicate key counts, from the last one; None refuses duplicates."""
+    def to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        found: dict[str, list[Any]] = {}
+        for name, value in pairs:
+            if choice is None and name in found:
+                raise _malformed(f"The JSON key {name} occurs twice")
+            found.setdefault(name, []).append(value)
+        return {name: values[-1 - (choice or 0) % len(values)] for name, values in found.items()}
+
+    try:
+        return _mapping(json.loads(policy, object_pairs_hook=to_dict, parse_int=str, parse_float=str), "A policy")
+    except (ValueError, RecursionError):
+        raise _malformed("The policy is not valid JSON") from None
+
+
+def _statements(document: dict[str, Any]) -> tuple[Statement, ...]:
+    if "Statement" not in document:
+        raise _malformed("The policy has no Statement")
+    has_variables = document.get("Version", VERSIONS[0]) != VERSIONS[0]
+    return tuple(_statement(_mapping(it, "A statement"), has_variables) for it in _listed(document["Statement"]))
+
+
+def _statement(it: dict[str, Any], has_variables: bool) -> Statement:
+    if unknown := it.keys() - _ELEMENTS:
+        raise _malformed(f"Unsupported element {min(unknown)} in a statement")
+    if it.get("Effect") not in ("Allow", "Deny"):
+        raise _malformed("Effect is Allow or Deny")
+    principal = {"AWS": "*"} if it.get("Principal") == "*" else it.get("Principal")
+    if not isinstance(principal, dict) or principal.keys() != {"AWS"}:
+        raise _malformed('Principal is "*", or {"AWS": access keys}')
+    return Statement(
+        it["Effect"] == "Allow", tuple(_texts(principal["AWS"], "Principal")),
+        {is_not: [as_pattern(text.lower()) for text in texts] for is_not, texts in _either(it, "Action")},
+        {is_not: [Value(text, has_variables) for text in texts] for is_not, texts in _either(it, "Resource")},
+        tuple(
+            Condition.parse(operator, key, _texts(values, key), has_variables)
+            for operator, keys in _mapping(it.get("Condition", {}), "Condition").items()
+            for key, values in _mapping(keys, operator).items()
+        ),
+    )
+
+
+def _either(statement: dict[str, Any], name: str) -> list[tuple[bool, list[str]]]:
+    """An element and its `Not` form, as far as they are there."""
+    found = [(it != name, _texts(statement[it], it)) for it in (name, f"Not{name}") if it in statement]
+    if not found:
+        raise _malformed(f"A statement has no {name}")
+    return found
+
+
+def _mapping(value: Any, name: str) -> dict[str, Any]:
+    if not isinstance(value, dict):
+        raise _malformed(f"{name} must be a JSON object")
+    return value
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def _texts(value: Any, name: str) -> list[str]:
+    texts = [str(it).lower() if isinstance(it, bool) else it for it in _listed(value)]
+    if not texts or not all(isinstance(it, str) for it in texts):
+        raise _malformed(f"{name} must be a string or a list of strings")
+    return texts

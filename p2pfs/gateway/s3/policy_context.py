@@ -1,0 +1,153 @@
+"""The values of condition keys for a request.
+
+A key has a value only for the actions that use it. Otherwise a caller could satisfy a condition with an input that has
+no effect, such as `?prefix=public/` on GetObject.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl, unquote
+
+from werkzeug.wrappers import Request
+
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.http.proxies import sources
+from p2pfs.gateway.s3 import acls, lock_documents, policies
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.policy_actions import LISTINGS
+from p2pfs.gateway.s3.policy_conditions import ACCOUNT_ARN, TAG_KEYS, Context
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.xml_documents import read_tagging
+
+DAY_MS = 86_400_000
+SOURCE = "x-amz-copy-source"
+HEADER_KEYS = {"aws:referer": "referer", "aws:useragent": "user-agent"}
+_OF_ALL_ACTIONS = ("x-amz-content-sha256", "x-amz-server-side-encryption-customer-algorithm")
+
+
+def decide_for(
+    request: Request, policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False
+) -> bool | None:
+    """`policies.decide` for each address that the request may come from: the strictest result counts."""
+    def decide_from(address: str) -> bool | None:
+        return policies.decide(policy, who, action, resource,
+                               lambda name: address or None if name == "aws:sourceip" else context(name), by_name)
+
+    results = set(map(decide_from, sources(request.environ)))
+    return False if False in results else None if None in results else True
+
+
+def global_value(name: str, request: Request, who: str, node: NodeClient) -> str | None:
+    """Of an `aws:` key other than the address. `who` is an access key; empty: anonymous."""
+    if name in ("aws:currenttime", "aws:epochtime"):
+        now_ms = node.stamp_ms()
+        return lock_documents.date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
+    return {
+        "aws:securetransport": str(request.is_secure).lower(),
+        "aws:username": who or None, "aws:userid": who or "anonymous",
+        "aws:principaltype": "User" if who else "Anonymous",
+        "aws:principalarn": f"{ACCOUNT_ARN}user/{who}" if who else None,
+    }.get(name)
+
+
+class Check(NamedTuple):
+    """One permission that a request needs."""
+
+    asked: S3Request
+    action: str
+    bucket: str
+    key: str = ""
+    version_id: str = ""
+    tags: Mapping[str, str] | None = None
+    """Those that the object will get, where the request does not carry them."""
+    prefix: str | None = None
+    """For ListBucket on behalf of a request that is not a listing."""
+
+    @property
+    def resource(self) -> str:
+        """Its ARN without the fixed part."""
+        return f"{self.bucket}/{self.key}" if self.key else self.bucket
+
+    def value(self, name: str) -> str | list[str] | None:
+        """A `policy_conditions.Context`. Raises S3Error for an input that is malformed."""
+        asked, detail = self.asked, name.partition(":")[2]
+        if name in HEADER_KEYS:
+            return asked.headers.get(HEADER_KEYS[name])
+        if name.startswith("aws:"):
+            return global_value(name, asked.request, asked.whose, asked.node)
+        if detail == "versionid":
+            return self.version_id or None
+        if detail.startswith("existingobjecttag/"):
+            return self._existing_tags().get(detail.partition("/")[2])
+        if detail in ("prefix", "delimiter", "max-keys"):
+            query = asked.query if self.prefix is None else {"prefix": self.prefix}
+            return query.get(detail) if self.action in LISTINGS else None
+        if detail in _OF_ALL_ACTIONS:
+            return asked.headers.get(detail)
+        if not self.action.startswith(("Put", "Create", "Bypass")):
+            return None
+        if name == TAG_KEYS:
+            return list(self._new_tags())
+        if detail.startswith("requestobjecttag/"):
+            return self._new_tags().get(detail.partition("/")[2])
+        return self._lock_value(detail) if detail.startswith("object-lock-") else self._header(detail)
+
+    def _existing_tags(self) -> Mapping[str, str]:
+        try:
+            return self.asked.shelves.object(self.bucket, self.key, self.version_id).tags
+        except S3Error as error:
+            if not error.code.startswith("NoSuch"):
+                raise
+            return {}
+
+    def _is_put_of(self, subresource: str) -> bool:
+        return self.asked.method == "PUT" and subresource in self.asked.query
+
+    def _new_tags(self) -> Mapping[str, str]:
+        if self.tags is not None:
+            return self.tags
+        if self.key and self._is_put_of("tagging"):
+            return read_tagging(self.asked.document())
+        return upload_tags(self.asked.headers)
+
+    def _lock_value(self, name: str) -> str | None:
+        asked, now_ms = self.asked, self.asked.node.stamp_ms()
+        lock: Mapping[str, Any]
+        if name == "object-lock-legal-hold":
+            if self._is_put_of("legal-hold"):
+                return "ON" if lock_documents.read_hold(asked.document()) else "OFF"
+            return asked.headers.get(lock_documents.HOLD)
+        if self._is_put_of("retention"):
+            lock = lock_documents.read_retention(asked.document(), now_ms)
+        else:
+            lock = lock_documents.of_headers(asked.headers, now_ms)
+        if "mode" not in lock:
+            return None
+        return {
+            "object-lock-mode": str(lock["mode"]), "object-lock-retain-until-date": lock_documents.date(lock["until"]),
+            "object-lock-remaining-retention-days": str(math.ceil((lock["until"] - now_ms) / DAY_MS)),
+        }[name]
+
+    def _header(self, name: str) -> str | None:
+        """In one spelling, so that another one does not evade a Deny."""
+        headers = self.asked.headers
+        if name == "x-amz-acl":
+            body = self.asked.document() if self._is_put_of("acl") else b""
+            return acls.of_request(headers, body) or headers.get(name)
+        if name == "x-amz-storage-class" and name in headers:
+            return headers[name].upper()
+        if name == SOURCE and name in headers:
+            return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
+        if name == "x-amz-storage-class" and name in headers:
+            return headers[name].upper()
+        return headers.get(name)
+
+
+def upload_tags(headers: Mapping[str, str]) -> dict[str, str]:
+    """The tags that the headers give to a new object. A copy takes them only with the directive REPLACE."""
+    if SOURCE in headers and headers.get("x-amz-tagging-directive") != "REPLACE":
+        return {}
+    return dict(parse_qsl(headers.get("x-amz-tagging", ""), keep_blank_values=True))

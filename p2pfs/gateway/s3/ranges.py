@@ -1,0 +1,44 @@
+"""The bytes of an object that a read selects, by `Range` or by `partNumber`."""
+
+from __future__ import annotations
+
+import re
+
+from p2pfs.gateway.http.conditional import Stretch, Unsatisfiable, Validators, single_range
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.rows import Object
+from p2pfs.gateway.s3.xml_documents import MAX_PARTS
+
+
+def select_range(asked: S3Request, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
+    """First byte, the one after the last, and the status. Unlike in RFC 9110, HEAD has ranges too. Raises S3Error."""
+    if "partNumber" in asked.query:
+        if "range" in asked.headers:
+            raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
+        part: Stretch | None = _part(asked.query["partNumber"], found)
+        if found.part_sizes:
+            headers["x-amz-mp-parts-count"] = str(len(found.part_sizes))
+    else:
+        try:
+            part = single_range(asked.headers, Validators(found.etag, found.modified), found.length)
+        except Unsatisfiable:
+            raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{found.length}"},
+                          ActualObjectSize=str(found.length), RangeRequested=asked.headers["range"]) from None
+    if part is None:
+        return 0, found.length, 200
+    if part.start == part.stop:  # Content-Range cannot express an empty part
+        return *part, 200
+    headers["Content-Range"] = part.content_range(found.length)
+    return *part, 206
+
+
+def _part(text: str, found: Object) -> Stretch:
+    if not re.fullmatch("[0-9]{1,20}", text) or not 1 <= int(text) <= MAX_PARTS:
+        raise S3Error("InvalidArgument", f"partNumber is a whole number from 1 to {MAX_PARTS}",
+                      ArgumentName="partNumber")
+    number, sizes = int(text), found.part_sizes or [found.length]
+    if number > len(sizes):
+        raise S3Error("InvalidPartNumber")
+    start = sum(sizes[: number - 1])
+    return Stretch(start, start + sizes[number - 1])

@@ -1,0 +1,179 @@
+"""One S3 request: what it names, who signed it, and what that access key may."""
+
+from __future__ import annotations
+
+import functools
+import os
+from datetime import UTC, datetime
+from typing import Any
+
+from werkzeug.wrappers import Request
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.gateway.http.parser import Body
+from p2pfs.gateway.http.server import FIELDS
+from p2pfs.gateway.s3 import inputs
+from p2pfs.gateway.s3.addressing import Address, locate
+from p2pfs.gateway.s3.backend import Backend
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.form_parser import Form
+from p2pfs.gateway.s3.payload import Payload
+from p2pfs.gateway.s3.signing import Claim, SigningKey, read_claim
+from p2pfs.gateway.s3.xml_documents import MAX_BYTES
+
+MAX_SIGNERS = 1024
+NOTHING = Right(0)
+ENTITY_HEADERS = ("content-", "cache-control", "expires")
+"""In a form's request these describe the form, and not the file in it."""
+FORM_HEADERS = (*ENTITY_HEADERS, "x-amz-", "if-")
+
+
+class Signers:
+    """The access keys that were asked for a moment ago."""
+
+    def __init__(self, node: NodeClient) -> None:
+        self._node = node
+        self._known: TtlCache[dict[str, Any]] = TtlCache(MAX_SIGNERS)
+
+    def find(self, access_key: str) -> dict[str, Any]:
+        """Role, bucket and secret. Raises S3Error InvalidAccessKeyId."""
+        found = self._known.find(access_key)
+        if found is None:
+            try:
+                found = self._node.signer(access_key)
+            except errors.NotFound:
+                raise S3Error("InvalidAccessKeyId", AWSAccessKeyId=access_key) from None
+            self._known.keep(access_key, found)
+        return found
+
+
+NOBODY = {"access_key": "", "role": "", "bucket": "-"}
+"""Who signs nothing: without any right, and for a bucket that cannot be."""
+
+
+class S3Request:
+    """One request."""
+
+    def __init__(
+        self, environ: dict[str, Any], node: NodeClient, shelves: Backend, signers: Signers, domains: list[str]
+    ) -> None:
+        self._environ = environ
+        self.body: Body = environ["wsgi.input"]
+        self.node = node
+        self.shelves = shelves
+        self.method: str = environ["REQUEST_METHOD"]
+        self.id = os.urandom(8).hex().upper()
+        """Names the request in answers and in the log."""
+        self._signers = signers
+        self._domains = domains
+        self.path, _, self.raw_query = environ["RAW_URI"].partition("?")
+        self.headers: dict[str, str] = environ[FIELDS]
+        """By their names in lower case. `read_query` and `adopt_form` add the inputs that came in another way."""
+        self.query: dict[str, str] = {}
+        self.form: Form | None = None
+        self._document: bytes | None = None
+
+    def read_query(self) -> None:
+        """Split the query into parameters and headers. Raises S3Error."""
+        if self.raw_query:
+            self.query, self.headers = inputs.from_query(self.method, self.raw_query, self.headers)
+
+    def adopt_form(self, form: Form, key: str) -> None:
+        """Take the key and the object's headers from a form, as if this were a PutObject. Raises S3Error."""
+        fields = inputs.from_form(form.fields)
+        # Other fields are the page's own: they must not pass for Referer or Origin.
+        headers = {name: value for name, value in fields.items() if name.startswith(FORM_HEADERS)}
+        transport = {name: value for name, value in self.headers.items() if not name.startswith(ENTITY_HEADERS)}
+        self.headers = inputs.add(transport, headers.items())
+        self.address = self.address._replace(key=key)
+        self.form = form
+
+    @property
+    def request(self) -> Request:
+        """For what few operations ask: where it came from, and by which URL."""
+        return Request(self._environ)
+
+    @functools.cached_property
+    def address(self) -> Address:
+        """Bucket and key. Raises S3Error."""
+        return locate(self.path, self.headers.get("host", ""), self._domains)
+
+    @property
+    def bucket(self) -> str:
+        """The bucket's name; empty: none."""
+        return self.address.bucket
+
+    @property
+    def key(self) -> str:
+        """The object's key; empty: none."""
+        return self.address.key
+
+    @functools.cached_property
+    def claim(self) -> Claim | None:
+        """The signature in the header or the URL, not verified yet; None: there is none. Raises S3Error."""
+        host_bucket = self.address.bucket if self.address.is_by_host else ""
+        return read_claim(
+            self.method, self.path, self.raw_query, self._environ[FIELDS], datetime.now(UTC), host_bucket=host_bucket
+        )
+
+    @functools.cached_property
+    def _signed(self) -> tuple[dict[str, Any], SigningKey | None]:
+        if self.claim is None:
+            return NOBODY, None
+        signer = self._signers.find(self.claim.access_key)
+        return signer, self.claim.check(signer["secret_key"])
+
+    def sign(self, claim: Claim) -> None:
+        """Take who signed the form in the body for who asks. Raises S3Error SignatureDoesNotMatch."""
+        signer = self._signers.find(claim.access_key)
+        claim.verify(signer["secret_key"])
+        self.claim, self._signed = claim, (signer, None)
+
+    @property
+    def whose(self) -> str:
+        """The access key that signed; empty: nobody did."""
+        name: str = self._signed[0]["access_key"]
+        return name
+
+    @property
+    def only_bucket(self) -> str:
+        """The one bucket that this key is for; empty: all."""
+        name: str = self._signed[0]["bucket"]
+        return name
+
+    def may(self, right: Right) -> bool:
+        """Does the access key's role have this right? Raises S3Error for a wrong signature."""
+        return right in ROLES.get(self._signed[0]["role"], NOTHING)
+
+    def lack(self, right: Right, bucket: str) -> S3Error | None:
+        """Why the access key does not allow this in that bucket, or at all; None: it does. Raises as `may`."""
+        if not self.whose:
+            return S3Error("AccessDenied", "Sign the request: p2pfs-cli s3 key new makes an access key")
+        if not self.may(right):
+            return S3Error("AccessDenied", f"This access key has the role {self._signed[0]['role']}")
+        if bucket and self.only_bucket not in ("", bucket):
+            return S3Error("AccessDenied", f"This access key is for the bucket {self.only_bucket} only")
+        return None
+
+    def payload(self, *also: str) -> Payload:
+        """The body's content, checked as it comes; with these checksums of it."""
+        return Payload(self.body, self.headers, self._signed[1], also)
+
+    def document(self, without: str = "\0") -> bytes:
+        """The body, where it is a short document; headers that begin so are of something else. Raises S3Error."""
+        if self._document is None:  # a policy's condition may have read it before the handler does
+            self._document = self._read_document(without)
+        return self._document
+
+    def _read_document(self, without: str) -> bytes:
+        headers = {name: value for name, value in self.headers.items() if not name.startswith(without)}
+        payload, pieces, size = Payload(self.body, headers, self._signed[1]), [], 0
+        while piece := payload.read(64 * 1024):
+            size += len(piece)
+            if size > MAX_BYTES:
+                raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
+            pieces.append(piece)
+        return b"".join(pieces)

@@ -1,0 +1,33 @@
+"""Answers. Those of werkzeug can more, which nobody asks of S3, and took a sixth of the time of a small GET."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from http import HTTPStatus
+from typing import Any
+
+from p2pfs.gateway.http.streaming import Content
+
+NO_CONTENT = frozenset((HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED))
+_LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus}
+
+
+class Response:
+    """A WSGI application that gives one answer."""
+
+    def __init__(
+        self, content: bytes | Content = b"", status: int = 200, headers: Mapping[str, str] | None = None,
+        content_type: str = "",
+    ) -> None:
+        self.status_code = status
+        self.headers = dict(headers or {})
+        if content_type:
+            self.headers["Content-Type"] = content_type
+        if status not in NO_CONTENT:
+            self.headers["Content-Length"] = str(content.length if isinstance(content, Content) else len(content))
+        self.content = content
+
+    def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
+        """As WSGI has it."""
+        start_response(_LINES[self.status_code], [*self.headers.items()])
+        return self.content if isinstance(self.content, Content) else (self.content,)

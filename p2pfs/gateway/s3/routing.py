@@ -1,0 +1,99 @@
+"""Finds a request's operation, and refuses the inputs that this operation does not take.
+
+A write is refused for any query parameter, `x-amz-` header or condition that its row in `operations` lacks, so that an
+operation or option which Amazon adds later cannot be mistaken for PutObject or DeleteObject. A read is refused only
+where it would answer another question: browsers and caches add parameters of their own to the URL of an object.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Mapping
+
+from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, Address
+from p2pfs.gateway.s3.checksums import COMPOSITE, FULL_OBJECT, TYPE
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.copy_object import SOURCE
+from p2pfs.gateway.s3.operations import BUCKET, OBJECT, OPERATIONS, SERVICE, Operation
+
+NOT_IMPLEMENTED = frozenset((
+    "abac", "analytics", "annotation", "default-storage-class", "intelligent-tiering", "inventory",
+    "max-directory-buckets", "metadataConfiguration", "metadataTable", "metrics", "part", "restore", "select",
+    "session", "torrent",
+))
+"""Parameters that select operations of Amazon's which are missing here. Only reads need the list."""
+SUBRESOURCES = NOT_IMPLEMENTED | {operation.subresource for operation in OPERATIONS if operation.subresource}
+COMMON = frozenset(("?x-id", "x-amz-content-sha256", "x-amz-date", "x-amz-expected-bucket-owner"))
+"""Inputs that are checked for every operation."""
+HARMLESS = {
+    "x-amz-api-version": "S3 has one version of its API",
+    "x-amz-user-agent": "browsers do not let an SDK set User-Agent",
+    "x-amz-security-token": "there are no temporary credentials, so the signature alone decides",
+    "x-amz-request-payer": "nobody is charged",
+    "x-amz-tagging-count": "a response header, which clients that copy all headers of an object send back",
+    "x-amz-mp-parts-count": "a response header, as x-amz-tagging-count is",
+    "x-amz-transition-default-minimum-object-size": "lifecycle rules with transitions are refused",
+    "x-amz-bucket-object-lock-token": "object lock can be enabled without a token",
+    "x-amz-confirm-remove-self-bucket-access": "no policy keeps the role admin from replacing it",
+}
+"""Inputs that every operation ignores, and why that is safe."""
+_GUARDED = ("x-amz-", "if-match", "if-none-match", "if-unmodified-since", "content-range")
+"""Prefixes of the headers that change what a write means."""
+_READS = ("GET", "HEAD")
+_ROUTES = {(it.method, it.target, it.subresource, SOURCE in it.inputs): it for it in OPERATIONS}
+_OF_OBJECTS = frozenset(it.subresource for it in OPERATIONS if it.target == OBJECT)
+_TARGETS = {it.name: it.target for it in OPERATIONS}
+
+
+def find(method: str, address: Address, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation:
+    """Raises S3Error NotImplemented, MethodNotAllowed or InvalidRequest."""
+    target = OBJECT if address.key else BUCKET if address.bucket else SERVICE
+    # A preflight has the query of the request that it asks about.
+    selectors = sorted(SUBRESOURCES.intersection(query)) if query and method != "OPTIONS" else []
+    if selectors and target == OBJECT and method in _READS:  # `?session=abc` is a page's own parameter
+        selectors = [name for name in selectors if name in _OF_OBJECTS or not query[name]]
+    if missing := NOT_IMPLEMENTED.intersection(selectors):
+        raise S3Error("NotImplemented", f"?{min(missing)} is not implemented")
+    if len(selectors) > 1:
+        raise S3Error("InvalidRequest", f"?{selectors[0]} and ?{selectors[1]} select different operations")
+    if _TARGETS.get(query.get("x-id", ""), target) != target or (target == SERVICE and "list-type" in query):
+        raise S3Error("InvalidRequest", f"The path lacks the bucket of this operation. {VIRTUAL_HOST_HINT}")
+    route = method, target, selectors[0] if selectors else ""
+    operation = (SOURCE in headers and _ROUTES.get((*route, True))) or _ROUTES.get((*route, False))
+    if operation is not None:
+        return operation
+    if selectors:
+        raise S3Error("NotImplemented", f"{method} ?{selectors[0]} is not implemented for the {target}")
+    raise S3Error("MethodNotAllowed", Method=method, ResourceType=target.upper())
+
+
+def check_inputs(operation: Operation, query: Mapping[str, str], headers: Mapping[str, str]) -> None:
+    """Raises S3Error NotImplemented or InvalidArgument for an input that must not be ignored."""
+    if operation.method == "OPTIONS":
+        return
+    if operation.method in _READS:
+        if operation.target != OBJECT:  # a parameter without a value is a subresource
+            _check_names(operation, tuple(f"?{name}" for name, value in query.items() if not value))
+        return
+    _check_names(operation, (*(f"?{name}" for name in query), *(it for it in headers if it.startswith(_GUARDED))))
+    if operation.target == OBJECT and (named := query.get("x-id", operation.name)) != operation.name:
+        # Without its upload ID or source, an abort would delete the object, and a copy would empty it.
+        raise S3Error("InvalidArgument", f"x-id names {named[:80]}, but the other inputs are those of "
+                                         f"{operation.name}; nothing was changed", ArgumentName="x-id")
+    if query.get("versionId") == "":
+        raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
+    if headers.get("if-match") == "":
+        raise S3Error("InvalidArgument", "If-Match cannot be empty", ArgumentName="If-Match")
+    if headers.get(TYPE, FULL_OBJECT).upper() not in (FULL_OBJECT, COMPOSITE):
+        raise S3Error("InvalidRequest", f"{TYPE} is {FULL_OBJECT} or {COMPOSITE}")
+
+
+@functools.lru_cache(256)  # a client sends the same names with each request
+def _check_names(operation: Operation, names: tuple[str, ...]) -> None:
+    known = {*operation.inputs, *COMMON, *HARMLESS, f"?{operation.subresource}"}
+    prefixes = tuple(name[:-1] for name in operation.inputs if name.endswith("*"))
+    for name in names:
+        if name not in known and not name.startswith(prefixes):
+            hint = f" {VIRTUAL_HOST_HINT}" if operation.name == "CreateBucket" else ""
+            raise S3Error("NotImplemented", f"{operation.name} with {name} is not implemented; nothing was changed."
+                          + hint, Header=name)

@@ -1,0 +1,413 @@
+"""Who signed a request, and is the signature right: AWS Signature versions 4 and 2, in the header or in the URL.
+
+Two steps, since the secret has to be looked up between them: `read_claim` says who claims to ask, and `Claim.check`
+whether it is true.
+
+Sources: "Authenticating Requests (AWS Signature Version 4)" and "Signing and authenticating REST requests" (version 2)
+of Amazon S3's documentation.
+"""
+
+from __future__ import annotations
+
+import base64
+import functools
+import hmac
+import re
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
+from typing import NamedTuple
+from urllib.parse import quote, unquote_to_bytes
+
+from p2pfs.core.ipld.sha256 import sha256
+from p2pfs.gateway.s3.error_codes import S3Error
+
+MAX_SKEW_S = 15 * 60
+MAX_EXPIRES_S = 7 * 24 * 3600
+UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
+_V4 = "AWS4-HMAC-SHA256"
+_TIME = re.compile("[0-9]{8}T[0-9]{6}Z")
+_EPOCH = datetime.fromtimestamp(0, UTC)
+_NO_SHA256 = sha256().digest().hex()
+_SECONDS = re.compile("[0-9]{1,11}")
+_UNESCAPED = re.compile("[A-Za-z0-9/_.~-]*")
+
+SUBRESOURCES = frozenset((
+    "accelerate", "acl", "analytics", "attributes", "cors", "defaultObjectAcl", "delete", "encryption", "inventory",
+    "legal-hold", "lifecycle", "location", "logging", "metrics", "notification", "object-lock", "ownershipControls",
+    "partNumber", "policy", "policyStatus", "publicAccessBlock", "replication", "requestPayment",
+    "response-cache-control", "response-content-disposition", "response-content-encoding", "response-content-language",
+    "response-content-type", "response-expires", "restore", "retention", "select", "select-type", "storageClass",
+    "tagging", "torrent", "uploadId", "uploads", "versionId", "versioning", "versions", "website",
+))
+"""The parameters that version 2 signs. They include every one that selects an operation."""
+_JOINED_PARAMETER = re.compile(f"&(?:{'|'.join(SUBRESOURCES)})(?:[=&]|$)")
+
+
+class SigningKey(NamedTuple):
+    """Signs what follows the head of a request: the chunks of a body that comes in signed chunks."""
+
+    key: bytes
+    time: str
+    scope: str
+    signature: str
+    """Of the head: the first chunk's builds on it."""
+
+    def chunk(self, previous: str, sha256: str) -> str:
+        """The signature of a chunk with this SHA-256, after one with the signature `previous`."""
+        return self._sign(f"{_V4}-PAYLOAD\n{self.time}\n{self.scope}\n{previous}\n{_NO_SHA256}\n{sha256}")
+
+    def trailer(self, previous: str, sha256: str) -> str:
+        """That of the trailer."""
+        return self._sign(f"{_V4}-TRAILER\n{self.time}\n{self.scope}\n{previous}\n{sha256}")
+
+    def _sign(self, text: str) -> str:
+        return _hmac(self.key, text).hex()
+
+
+class Claim(NamedTuple):
+    """Somebody says to have the secret of an access key, and shows a signature for it."""
+
+    access_key: str
+    version: int
+    """Of the signature: 4 or 2."""
+    is_in_url: bool
+    """Presigned: whoever has the URL may use it."""
+    expires_at: datetime | None
+    """Where it is in the URL."""
+    scope: str
+    """Date, region, service and `aws4_request`; empty for version 2. Any region is taken."""
+    string_to_sign: str
+    canonical_request: str
+    """What the SHA-256 in `string_to_sign` is of; empty for version 2."""
+    signature: str
+
+    @property
+    def region(self) -> str:
+        """The region that the client signed for; empty for version 2."""
+        return self.scope.split("/")[1] if self.scope else ""
+
+    def check(self, secret: str) -> SigningKey | None:
+        """Go on only if the signature is right. Raises S3Error SignatureDoesNotMatch.
+
+        The key for the chunks of the body; None for version 2, which has no signed chunks.
+        """
+        key = self.verify(secret)
+        if self.version == 2:
+            return None
+        return SigningKey(key, self.string_to_sign.split("\n")[1], self.scope, self.signature)
+
+    def verify(self, secret: str) -> bytes:
+        """The same; the key that signed."""
+        key = secret.encode()
+        if self.version == 2:
+            self._compare(base64.b64encode(hmac.digest(key, _raw(self.string_to_sign), "sha1")).decode())
+            return key
+        key = _key_of_day(secret, self.scope)
+        self._compare(_hmac(key, self.string_to_sign).hex())
+        return key
+
+    def _compare(self, right: str) -> None:
+        if not hmac.compare_digest(right.encode(), _raw(self.signature)):
+            raise S3Error(
+                "SignatureDoesNotMatch", AWSAccessKeyId=self.access_key, StringToSign=self.string_to_sign,
+                SignatureProvided=self.signature, CanonicalRequest=self.canonical_request,
+            )
+
+
+def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], now: datetime, *,
+               host_bucket: str = "") -> Claim | None:
+    """What a request says of who sent it; None: nothing, it is anonymous.
+
+    `path` and `query` are as they came, undecoded; names of `headers` are in lower case, values of headers that came
+    several times are joined by commas, all bytes are Latin-1. `host_bucket` is the bucket that only the host names.
+    Raises S3Error for a claim that cannot be read, that is too old, or does not hold yet.
+    """
+    parameters = _parameters(query) if query else []
+    names = dict(reversed(parameters))  # the first of a name counts
+    request = _Request(method, path, parameters, names, headers, now, host_bucket)
+    authorization = headers.get("authorization", "")
+    ways = [bool(authorization), "X-Amz-Algorithm" in names, "AWSAccessKeyId" in names]
+    if sum(ways) > 1:
+        raise S3Error("InvalidArgument", "A request is signed once: in the header Authorization, or in the URL",
+                      ArgumentName="Authorization", ArgumentValue=authorization)
+    if "X-Amz-Algorithm" in names:
+        return _v4_in_url(request)
+    if "AWSAccessKeyId" in names:
+        return _v2_in_url(request)
+    if not authorization:
+        return None
+    kind, _, rest = authorization.partition(" ")
+    if kind == _V4:
+        return _v4_in_header(request, rest)
+    if kind == "AWS":
+        return _v2_in_header(request, rest)
+    _refuse_ecdsa(kind)
+    raise S3Error("InvalidArgument", f"Unsupported authorization type: {_V4} is wanted",
+                  ArgumentName="Authorization", ArgumentValue=authorization)
+
+
+def read_form(fields: Mapping[str, str]) -> Claim:
+    """Who says to have signed the policy of a form; names of `fields` are in lower case. Raises S3Error."""
+    policy = fields.get("policy", "")
+    if not (policy and policy.isascii()):
+        raise S3Error("AccessDenied", "A form needs a policy that is signed")
+    if "x-amz-signature" not in fields:
+        access_key, signature = fields.get("awsaccesskeyid", ""), fields.get("signature", "")
+        if not signature:
+            raise S3Error("InvalidArgument", "A form with a policy has a signature, too", ArgumentName="signature")
+        return Claim(access_key, 2, False, None, "", policy, "", _as_header(signature))
+    if fields.get("x-amz-algorithm") != _V4:
+        raise S3Error("InvalidArgument", f"x-amz-algorithm must be {_V4}", ArgumentName="x-amz-algorithm")
+    time = _time_of_header(fields)
+    access_key, scope = _credential(_as_header(fields.get("x-amz-credential", "")), time, "InvalidArgument")
+    return Claim(access_key, 4, False, None, scope, policy, "", _as_header(fields["x-amz-signature"]))
+
+
+def _as_header(text: str) -> str:
+    return text.encode().decode("latin-1")
+
+
+class _Request(NamedTuple):
+    method: str
+    path: str
+    parameters: list[tuple[str, str]]
+    """Decoded, as Latin-1."""
+    named: dict[str, str]
+    """The first of each name."""
+    headers: Mapping[str, str]
+    now: datetime
+    host_bucket: str
+
+    def parameter(self, name: str) -> str:
+        return self.named.get(name, "")
+
+
+def _parameters(query: str) -> list[tuple[str, str]]:
+    def decoded(text: str) -> str:
+        return unquote_to_bytes(_raw(text.replace("+", " "))).decode("latin-1")
+
+    parts = (part.partition("=") for part in query.split("&") if part)
+    return [(decoded(name), decoded(value)) for name, _, value in parts]
+
+
+# --- version 4 -----------------------------------------------------------------------------------------------------
+
+def _v4_in_header(request: _Request, text: str) -> Claim:
+    code = "AuthorizationHeaderMalformed"
+    fields = dict(part.strip().partition("=")[::2] for part in text.split(","))
+    missing = {"Credential", "SignedHeaders", "Signature"} - fields.keys()
+    if missing:
+        raise S3Error(code, f"The Authorization header has no {' and no '.join(sorted(missing))}")
+    payload = request.headers.get("x-amz-content-sha256")
+    if payload is None:
+        raise S3Error("InvalidRequest", "Missing required header for this request: x-amz-content-sha256")
+    time = _time_of_header(request.headers)
+    _check_skew(time, request.now)
+    access_key, scope = _credential(fields["Credential"], time, code)
+    return _v4(request, access_key, scope, time, fields["SignedHeaders"], payload, fields["Signature"])
+
+
+def _v4_in_url(request: _Request) -> Claim:
+    code = "AuthorizationQueryParametersError"
+    algorithm = request.parameter("X-Amz-Algorithm")
+    _refuse_ecdsa(algorithm)
+    if algorithm != _V4:
+        raise S3Error(code, f"X-Amz-Algorithm must be {_V4}")
+    wanted = ("X-Amz-Credential", "X-Amz-Date", "X-Amz-Expires", "X-Amz-SignedHeaders", "X-Amz-Signature")
+    missing = [name for name in wanted if not request.parameter(name)]
+    if missing:
+        raise S3Error(code, f"The URL has no {' and no '.join(missing)}")
+    time = _time(request.parameter("X-Amz-Date"))
+    if time is None:
+        raise S3Error(code, "X-Amz-Date is written like 20260102T030405Z")
+    expires = request.parameter("X-Amz-Expires")
+    if not (_SECONDS.fullmatch(expires.removeprefix("-")) and int(expires) <= MAX_EXPIRES_S):
+        raise S3Error(code, f"X-Amz-Expires is a number of seconds, up to {MAX_EXPIRES_S} (a week)")
+    access_key, scope = _credential(request.parameter("X-Amz-Credential"), time, code)
+    if (time - request.now).total_seconds() > MAX_SKEW_S:
+        raise S3Error("AccessDenied", "Request is not valid yet", ServerTime=_iso(request.now))
+    if int(expires) <= 0:
+        raise S3Error("AccessDenied", "Request has expired: X-Amz-Expires is not above 0")
+    until = time + timedelta(seconds=int(expires))
+    _check_expiry(until, request.now)
+    sent = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
+    payload = request.parameter("X-Amz-Content-Sha256") or sent
+    if payload != sent:  # whoever reads the body looks at the header alone
+        raise S3Error("AccessDenied", "The URL is for a request with the header x-amz-content-sha256: " + payload)
+    claim = _v4(request, access_key, scope, time, request.parameter("X-Amz-SignedHeaders"), payload,
+                request.parameter("X-Amz-Signature"))
+    return claim._replace(is_in_url=True, expires_at=until)
+
+
+def _v4(request: _Request, access_key: str, scope: str, time: datetime, signed: str, payload: str,
+        signature: str) -> Claim:
+    headers, path = request.headers, request.path
+    if not _UNESCAPED.fullmatch(path):
+        path = _escaped(unquote_to_bytes(_raw(path)).decode("latin-1"), "/")
+    query = _canonical_query(request.parameters) if request.parameters else ""
+    fields = [f"{name}:{_trimmed(headers.get(name, ''))}" for name in _signed_names(signed, tuple(headers))]
+    canonical = "\n".join((request.method, path, query, *fields, "", signed, payload))
+    text = "\n".join((_V4, _stamp(time), scope, sha256(_raw(canonical)).digest().hex()))
+    return Claim(access_key, 4, False, None, scope, text, canonical, signature)
+
+
+def _canonical_query(parameters: list[tuple[str, str]]) -> str:
+    escaped = sorted((_escaped(name), _escaped(value)) for name, value in parameters)
+    return "&".join(f"{name}={value}" for name, value in escaped if name != "X-Amz-Signature")
+
+
+@functools.lru_cache(32)  # a client says the same with each request
+def _signed_names(signed: str, sent: tuple[str, ...]) -> tuple[str, ...]:
+    """Raises S3Error when a header was sent that has to be among them, and is not."""
+    names = tuple(signed.split(";"))
+    wanted = {name for name in sent if name == "host" or name.startswith("x-amz-")}
+    unsigned = wanted - {*names, "x-amz-content-sha256"}  # which is signed as `payload`
+    if unsigned:
+        raise S3Error("AccessDenied", "There were headers present in the request which were not signed",
+                      HeadersNotSigned=", ".join(sorted(unsigned)))
+    return names
+
+
+@functools.lru_cache(32)
+def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
+    """Access key, which may have slashes, and scope."""
+    parts = text.rsplit("/", 4)
+    if len(parts) != 5 or not parts[0]:
+        raise S3Error(code, "The credential is written ACCESS_KEY/YYYYMMDD/REGION/s3/aws4_request")
+    access_key, day, _, service, end = parts
+    if day != _stamp(time)[:8]:
+        raise S3Error(code, f"The date of the credential, {day}, is not that of the request")
+    if (service, end) != ("s3", "aws4_request"):
+        raise S3Error(code, f"The credential is for {service}/{end}; s3/aws4_request is wanted")
+    return access_key, "/".join(parts[1:])
+
+
+def _refuse_ecdsa(algorithm: str) -> None:
+    if algorithm.startswith("AWS4-ECDSA"):
+        raise S3Error("NotImplemented", f"Signatures of {algorithm} (SigV4A) are not taken: {_V4} is")
+
+
+# --- version 2 -----------------------------------------------------------------------------------------------------
+
+def _v2_in_header(request: _Request, text: str) -> Claim:
+    access_key, _, signature = text.strip().rpartition(":")
+    if not access_key:
+        raise S3Error("InvalidArgument", "AWS authorization header is invalid: AWS ACCESS_KEY:SIGNATURE is wanted",
+                      ArgumentName="Authorization", ArgumentValue=text)
+    _check_skew(_time_of_header(request.headers), request.now)
+    date = "" if "x-amz-date" in request.headers else request.headers.get("date", "")
+    return Claim(access_key, 2, False, None, "", _v2_text(request, date), "", signature)
+
+
+def _v2_in_url(request: _Request) -> Claim:
+    access_key, signature, expires = map(request.parameter, ("AWSAccessKeyId", "Signature", "Expires"))
+    if not (access_key and signature and expires):
+        raise S3Error("AccessDenied", "Query-string authentication requires the Signature, Expires and AWSAccessKeyId "
+                                      "parameters")
+    if not _SECONDS.fullmatch(expires):
+        raise S3Error("AccessDenied", "Invalid date (should be seconds since epoch)")
+    until = datetime.fromtimestamp(int(expires), UTC)
+    _check_expiry(until, request.now)
+    return Claim(access_key, 2, True, until, "", _v2_text(request, expires), "", signature)
+
+
+def _v2_text(request: _Request, date: str) -> str:
+    headers = {name.lower(): value for name, value in request.parameters} | dict(request.headers)  # boto3 moves some
+    amz = sorted((name, value.strip(" \t")) for name, value in headers.items() if name.startswith("x-amz-"))
+    query = sorted((name, value) for name, value in request.parameters if name in SUBRESOURCES)
+    # Version 2 does not escape its separators: two signed inputs could be sent as one, which would remove the second.
+    lines = [headers.get("content-md5", ""), headers.get("content-type", ""), *(name + value for name, value in amz)]
+    if (any("\n" in line for line in lines) or any(":" in name for name, _ in amz)
+            or any(_JOINED_PARAMETER.search(value) for _, value in query)):
+        raise S3Error("AccessDenied", "This request is ambiguous in signature version 2: sign it with version 4")
+    resource = (f"/{request.host_bucket}" if request.host_bucket else "") + request.path
+    if resource.count("/") == 1 and resource != "/":
+        resource += "/"  # a bucket alone is signed with a slash, and often sent without
+    if query:
+        resource += "?" + "&".join(f"{name}={value}" if value else name for name, value in query)
+    return "\n".join((
+        request.method, headers.get("content-md5", ""), headers.get("content-type", ""), date,
+        *(f"{name}:{value}" for name, value in amz), resource,
+    ))
+
+
+# --- both ----------------------------------------------------------------------------------------------------------
+
+@functools.lru_cache
+def _key_of_day(secret: str, scope: str) -> bytes:
+    key = b"AWS4" + secret.encode()
+    for part in scope.split("/"):
+        key = _hmac(key, part)
+    return key
+
+
+@functools.lru_cache
+def _time(text: str) -> datetime | None:
+    """Of `20260102T030405Z`."""
+    try:
+        return datetime.fromisoformat(text) if _TIME.fullmatch(text) else None
+    except ValueError:
+        return None
+
+
+@functools.lru_cache
+def _stamp(time: datetime) -> str:
+    """The other way."""
+    return f"{time:%Y%m%dT%H%M%SZ}"
+
+
+def _time_of_header(headers: Mapping[str, str]) -> datetime:
+    """When the request was signed. Version 4 writes `20260102T030405Z`, version 2 the date as HTTP does."""
+    text = headers.get("x-amz-date", headers.get("date", ""))
+    if time := _time(text):
+        return time
+    try:
+        time = parsedate_to_datetime(text)
+        time = time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)
+    except (ValueError, OverflowError):
+        time = _EPOCH
+    if time <= _EPOCH:
+        raise S3Error("AccessDenied", "AWS authentication requires a valid Date or x-amz-date header")
+    return time
+
+
+def _check_skew(time: datetime, now: datetime) -> None:
+    if abs((time - now).total_seconds()) > MAX_SKEW_S:
+        raise S3Error("RequestTimeTooSkewed", RequestTime=_iso(time), ServerTime=_iso(now),
+                      MaxAllowedSkewMilliseconds=str(MAX_SKEW_S * 1000))
+
+
+def _check_expiry(until: datetime, now: datetime) -> None:
+    if now > until:
+        raise S3Error("AccessDenied", "Request has expired", Expires=_iso(until), ServerTime=_iso(now))
+
+
+def _iso(time: datetime) -> str:
+    return f"{time:%Y-%m-%dT%H:%M:%SZ}"
+
+
+def _hmac(key: bytes, text: str) -> bytes:
+    signing = _keyed(key).copy()
+    signing.update(_raw(text))
+    return signing.digest()
+
+
+@functools.lru_cache
+def _keyed(key: bytes) -> hmac.HMAC:
+    """OpenSSL 3 takes longer to begin one than to sign."""
+    return hmac.new(key, digestmod="sha256")
+
+
+def _raw(text: str) -> bytes:
+    """The bytes that a server gave as Latin-1."""
+    return text.encode("latin-1")
+
+
+def _escaped(text: str, safe: str = "") -> str:
+    return quote(_raw(text), safe="-_.~" + safe)
+
+
+def _trimmed(value: str) -> str:
+    """No spaces around it, and single ones within; of bytes, since half of a UTF-8 letter may look like a space."""
+    return b" ".join(_raw(value).split()).decode("latin-1")

@@ -1,0 +1,130 @@
+"""Many changes of one bucket as one change of the ledger, with optimistic concurrency control.
+
+A transaction stands in for the node. It caches the rows that are read, stages changes, and answers later reads as if
+those were made. It commits only if every row that was looked up is unchanged.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from p2pfs.core.meta.buckets import OBJECT
+from p2pfs.core.meta.ledger import ABSENT, FIRST_VERSION, MAX_ROWS, THERE, Change, RowKey, weight
+from p2pfs.gateway.common.node_client import NodeClient
+
+MAX_WEIGHT = 200 * 1024
+"""With one more staged change, a transaction still fits into a batch of the Raft leader."""
+SPARE_ROWS = 8
+"""More than one staged change reads or writes."""
+MAX_PLACES = 50
+"""So many rows of the largest size fit into one response of the node."""
+PAGE = 100
+
+WireRow = list[Any]
+
+
+class Transaction:
+    """For one greenlet, and one commit. Raises P2pfsError."""
+
+    def __init__(self, node: NodeClient) -> None:
+        self._node = node
+        self._rows: defaultdict[tuple[str, str, str], dict[RowKey, WireRow | None]] = defaultdict(dict)
+        """By kind, bucket and key: the rows as they were first read, or as they are staged."""
+        self._scanned: dict[RowKey, RowKey | None] = {}
+        """By the first place of a key: up to where its rows are cached; None: all are."""
+        self._reads: dict[RowKey, int] = {}
+        self._writes: dict[RowKey, str | None] = {}
+        self._read_weight = self._write_weight = 0
+        self._is_fresh = False
+        self.stamp_ms = node.stamp_ms
+        self.confirmed_ms = functools.cache(lambda: node.confirmed_ms())  # an earlier time ends no retention early
+
+    @property
+    def is_full(self) -> bool:
+        """Another change might exceed the limits of the ledger."""
+        return (
+            max(len(self._reads), len(self._writes)) > MAX_ROWS - SPARE_ROWS
+            or max(self._read_weight, self._write_weight) > MAX_WEIGHT
+        )
+
+    def prefetch(self, places: Iterable[RowKey]) -> None:
+        """Cache rows with few requests."""
+        missing = [place for place in places if place not in self._rows[place[:3]]]
+        for place, row in zip(missing, self._fetch(missing), strict=True):
+            self._rows[place[:3]][place] = row
+
+    def rows(self, **query: Any) -> dict[str, Any]:
+        """As `NodeClient.rows`: either `places`, or the next rows of one key, which may be fewer than `limit`."""
+        if "places" not in query:
+            assert query["until"] == query["after"].key + "\0", "only the rows of one key are scanned"
+            return {"rows": self._scan(query["after"], query["limit"])}
+        self.prefetch(query["places"])
+        return {"places": list(map(self._read, query["places"]))}
+
+    def change(self, change: Change) -> int:
+        """Stage a change that was decided by the rows of this transaction."""
+        for place, _ in change.seen:
+            self._read(place)
+        for place, value in change.rows:
+            self._write_weight += weight(place, value)
+            self._writes[place] = value
+            self._rows[place[:3]][place] = None if value is None else [*place, THERE, value]
+        return 0
+
+    def commit(self) -> bool:
+        """False: a row that was read has changed, and nothing was written."""
+        if not self._writes:
+            self._is_fresh = False
+            return list(map(_seq, self._fetch(list(self._reads)))) == list(self._reads.values())
+        outcome = self._node.change(Change(tuple(self._writes.items()), tuple(self._reads.items())))
+        return not isinstance(outcome, RowKey)
+
+    def _read(self, place: RowKey) -> WireRow | None:
+        row = self._rows[place[:3]][place]
+        if place not in self._writes and place not in self._reads:
+            self._reads[place] = _seq(row)
+            self._read_weight += weight(place, None)
+        return row
+
+    def _fetch(self, places: Sequence[RowKey]) -> list[WireRow | None]:
+        found: list[WireRow | None] = []
+        for at in range(0, len(places), MAX_PLACES):
+            found += self._node.rows(places=places[at : at + MAX_PLACES], is_old_enough=self._is_fresh)["places"]
+            self._is_fresh = True
+        return found
+
+    def _scan(self, after: RowKey, limit: int) -> list[WireRow]:
+        cached, first = self._rows[after[:3]], after._replace(version=FIRST_VERSION)
+        while True:
+            end = self._scanned.get(first, first)
+            found = sorted(
+                (row for place, row in cached.items() if row and place > after and (end is None or place <= end)),
+                key=lambda row: row[3],
+            )
+            if found or end is None:
+                return found[:limit]
+            self._read_page(end)
+
+    def _read_page(self, after: RowKey) -> None:
+        """Cache the next rows of a key, and those of later keys that the page covers: requests tend to be sorted.
+
+        Versions are cached only after their key's `object` row, whose `seq` then shows whether one was added since.
+        """
+        kind, bucket, key, _ = after
+        page = self._node.rows(after=after, limit=PAGE, is_old_enough=True)["rows"]
+        last = RowKey(*page[-1][:4]) if len(page) == PAGE else None
+        ends = {key: last if last is not None and last.key == key else None}
+        for its_kind, _, later in self._rows:
+            if its_kind == OBJECT and key < later and (last is None or later < last.key):
+                ends[later] = None
+        self._scanned |= {RowKey(kind, bucket, name, FIRST_VERSION): end for name, end in ends.items()}
+        for row in page:
+            if row[2] in ends:
+                self._rows[kind, bucket, row[2]].setdefault(RowKey(*row[:4]), row)
+
+
+def _seq(row: WireRow | None) -> int:
+    return ABSENT if row is None else int(row[4])

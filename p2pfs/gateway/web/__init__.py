@@ -1,0 +1,1 @@
+"""The dashboard, its login, and the health and metrics endpoints."""

@@ -1,0 +1,163 @@
+"""What the dashboard asks and no program would: below /dashboard/."""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import itertools
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from typing import Any
+from urllib.parse import quote
+
+from werkzeug.wrappers import Response
+
+from p2pfs import errors
+from p2pfs.client.answers import PinRow
+from p2pfs.client.parsing import plain
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, SCHEME, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.protocol.wire import dump_json
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.common.tar_upload import store_folder
+from p2pfs.gateway.web.assets import SMALL_BYTES
+
+MAX_PINS = 20_000
+"""The newest ones: these are searched, and sorted."""
+MAX_OBJECTS = 5_000
+"""Of all buckets together, by their names."""
+PAGE = 25
+ROWS_AT_ONCE = 200
+FRESH_S = 2.0
+"""So long a list of pins is good for all who search."""
+ORDERS: dict[str, Callable[[PinRow], Any]] = {
+    "date": lambda pin: -pin.created, "name": lambda pin: pin.name.casefold(), "size": lambda pin: -pin.size,
+}
+
+
+class PinList:
+    """The pins and objects that are searched."""
+
+    def __init__(self) -> None:
+        self._pins: list[PinRow] = []
+        self._versions: Counter[str] = Counter()
+        self._until = 0.0
+
+    def look(self, node: NodeClient) -> tuple[list[PinRow], Counter[str]]:
+        """The newest pin of each name and those without one, newest first; and how many there are of each name."""
+        if time.monotonic() >= self._until:
+            rows = node.pins()
+            pins = list(itertools.islice(rows, MAX_PINS))
+            rows.close()
+            pins += itertools.islice(objects(node), MAX_OBJECTS)
+            self._versions = Counter(pin.name for pin in pins if pin.name)
+            newest: dict[str, PinRow] = {}
+            for pin in pins:
+                newest.setdefault(pin.name or str(pin.cid), pin)
+            self._pins = list(newest.values())
+            self._until = time.monotonic() + FRESH_S
+        return self._pins, self._versions
+
+    def forget(self) -> None:
+        """There are others now."""
+        self._until = 0.0
+
+
+def objects(node: NodeClient) -> Iterator[PinRow]:
+    """What is in buckets, as if it were pinned; as far as this node has heard, where nobody knows what is newest."""
+    with contextlib.suppress(errors.Unreachable):
+        node.rows()
+    for bucket in _ledger(node, RowKey(BUCKET)):
+        for row in _ledger(node, RowKey(OBJECT, bucket.place.key)):
+            value = value_of(row)
+            yield PinRow(
+                CID.parse(value["cid"]), f"{SCHEME}{row.place.bucket}/{row.place.key}", value.get("size", 0), None,
+                value.get("replicas", 1), value.get("blocks", 1), value["at"] / 1000,
+            )
+
+
+def _ledger(node: NodeClient, place: RowKey) -> Iterator[Row]:
+    while found := node.rows(after=place, limit=ROWS_AT_ONCE, is_old_enough=True)["rows"]:
+        for row in map(Row.from_wire, found):
+            place = row.place
+            yield row
+
+
+PINS = PinList()
+
+
+def pins(visit: RequestContext) -> Response:
+    """GET pins?search=&order=&skip=: some of those whose name or CID has all the words."""
+    query = visit.request.args
+    words = query.get("search", "")[:200].casefold().split()
+    skip, order = query.get("skip", "0"), ORDERS.get(query.get("order", "date"))
+    if order is None or not (skip.isascii() and skip.isdigit() and len(skip) < 10):
+        raise errors.UsageError(f"order is one of {', '.join(ORDERS)}, skip a number")
+    if "fresh" in query:
+        PINS.forget()
+    found, versions = PINS.look(visit.node)
+    found = [pin for pin in found if visit.node.may_show(pin.name)]
+    if words:
+        found = [pin for pin in found if all(word in pin.name.casefold() or word in str(pin.cid) for word in words)]
+    if order is not ORDERS["date"]:
+        found = sorted(found, key=order)
+    page = found[int(skip) : int(skip) + PAGE]
+    return _json(visit, {
+        "total": len(found), "pins": [{**plain(pin), "versions": versions.get(pin.name, 1)} for pin in page],
+    })
+
+
+def explain(visit: RequestContext) -> Response:
+    """GET explain?ref=: what the placements of all blocks add up to, and who holds how many of them."""
+    rows = visit.node.explain(_ref(visit))
+    holders: Counter[str] = Counter()
+    for row in rows:
+        holders.update(row.holders)
+    return _json(visit, {**plain(rows.end), "holders": dict(sorted(holders.items()))})
+
+
+def download(visit: RequestContext) -> Response:
+    """GET download?ref=&name=: on to where the file is, or the tar of a directory."""
+    found = visit.node.resolve(_ref(visit))
+    name = quote(visit.request.args.get("name", "").rpartition("/")[2] or str(found.cid), safe="")
+    more = f"&format=tar&filename={name}.tar" if found.type == "directory" else f"&filename={name}"
+    return Response(status=303, headers={"Location": f"/ipfs/{found.cid}?download=true{more}"})
+
+
+def folder(visit: RequestContext) -> Response:
+    """POST folder?name=: the tar in the body as a directory, with one pin."""
+    visit.need(Right.STORE)
+    role = next(role for role in reversed(ROLES) if ROLES[role] in visit.rights)
+    stored = store_folder(visit.request, visit.node, visit.request.args.get("name", ""), role)
+    return _json(visit, plain(stored), 201)
+
+
+ROUTES: dict[tuple[str, str], Callable[[RequestContext], Response]] = {
+    ("GET", "pins"): pins, ("GET", "explain"): explain, ("GET", "download"): download, ("POST", "folder"): folder,
+}
+
+
+def answer(visit: RequestContext) -> Response:
+    """Whatever of these is asked."""
+    route = ROUTES.get((visit.request.method, "/".join(visit.words[1:])))
+    if route is None:
+        raise errors.NotFound(f"there is nothing to {visit.request.method} at {visit.request.path[:200]}")
+    return route(visit)
+
+
+def _ref(visit: RequestContext) -> str:
+    ref: str = visit.request.args.get("ref", "")
+    if not ref:
+        raise errors.UsageError("ref says what it is about")
+    return ref
+
+
+def _json(visit: RequestContext, value: Any, status: int = 200) -> Response:
+    body, headers = dump_json(value), {"Cache-Control": "no-store"}
+    if len(body) >= SMALL_BYTES and "gzip" in visit.request.headers.get("Accept-Encoding", ""):
+        body, headers["Content-Encoding"] = gzip.compress(body, 5), "gzip"
+    return Response(body, status, headers, content_type="application/json")

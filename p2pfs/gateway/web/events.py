@@ -1,0 +1,140 @@
+"""GET /events: what the dashboard shows, as it changes. However many look, the node is asked once."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from werkzeug.wrappers import Response
+
+from p2pfs import errors, green
+from p2pfs.client.parsing import plain
+from p2pfs.core.stats import STEP_S
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.request_context import RequestContext
+
+log = logging.getLogger(__name__)
+
+MAX_LISTENERS = 256
+HEARTBEAT_S = 15.0
+"""A listener that is gone is noticed when something is sent to it."""
+LASTS_S = 300.0
+"""Then the browser comes again by itself, and shows its token again."""
+PAUSE_S = 1.0
+"""After a round of questions, before the next one."""
+AGAIN_MS = 1000
+BEAT = "beat"
+"""The event that follows every answer of the node. A page that gets none for 4 s marks what it shows as stale."""
+LEFT_OUT = {"uptime_s", "buffers_in_use", "memory_bytes"}
+"""Of the status: these change all the time, and are not shown."""
+
+
+def _status(node: NodeClient) -> Any:
+    return {key: value for key, value in plain(node.status()).items() if key not in LEFT_OUT}
+
+
+def _peers(node: NodeClient) -> Any:
+    shown = ("name", "id", "state", "self", "zone", "used", "free", "version", "error")
+    return [{key: row.get(key) for key in shown} for row in map(plain, node.peers())]
+
+
+def _traffic(node: NodeClient) -> Any:
+    return {"step_s": STEP_S, "steps": [list(step) for step in node.traffic()]}
+
+
+QUESTIONS: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
+    ("peers", 1.0, _peers),
+    ("status", 1.0, _status),
+    ("shards", 3.0, lambda node: node.shards()),
+    ("traffic", float(STEP_S), _traffic),
+)
+"""The event, seconds until it is asked again, and how."""
+
+
+class Feed:
+    """The last answer to each question, for any number of listeners. While there are none, nothing is asked."""
+
+    def __init__(self) -> None:
+        self._latest: dict[str, tuple[int, bytes]] = {}
+        self._number = 0
+        self._changed = green.Event()
+        self._listeners = 0
+        self._group = green.Group("feed")
+        self._due: dict[str, float] = {}
+        self._is_over = False
+
+    def listen(self, node: NodeClient) -> Iterator[bytes]:
+        """What is known, then what changes. Raises Busy."""
+        if self._listeners >= MAX_LISTENERS:
+            raise errors.Busy(f"{MAX_LISTENERS} dashboards are open at this node; close some")
+        return self._listen(node)
+
+    def _listen(self, node: NodeClient) -> Iterator[bytes]:
+        self._listeners += 1
+        if self._listeners == 1:
+            self._latest.clear()
+            self._due.clear()
+            self._group.loop("ask", lambda: self._ask(node))
+        try:
+            yield b"retry: %d\n\n" % AGAIN_MS
+            seen, end = 0, time.monotonic() + LASTS_S
+            old_beat = self._latest.get(BEAT, (0, b""))[1]  # It says nothing about now.
+            while not self._is_over and time.monotonic() < end:
+                changed = self._changed
+                news = [text for number, text in sorted(self._latest.values()) if number > seen and text != old_beat]
+                seen = self._number
+                if news:
+                    yield b"".join(news)
+                elif not changed.wait(HEARTBEAT_S):
+                    yield b":\n\n"
+        finally:
+            self._listeners -= 1
+            if not self._listeners:
+                # Another one may come while this ends, and has to get a worker that goes on.
+                group, self._group = self._group, green.Group("feed")
+                group.close()
+
+    def _ask(self, node: NodeClient) -> float:
+        trouble = ""
+        for name, every_s, question in QUESTIONS:
+            if time.monotonic() < self._due.get(name, 0.0):
+                continue
+            try:
+                self._tell(name, question(node))
+            except errors.P2pfsError as error:
+                trouble = str(error)
+                break
+            except Exception:
+                self._tell("trouble", "an internal error; the node's log has it")
+                raise
+            self._tell(BEAT, self._number)
+            self._due[name] = time.monotonic() + every_s
+        self._tell("trouble", trouble)
+        return PAUSE_S
+
+    def _tell(self, name: str, value: Any) -> None:
+        text = f"event: {name}\ndata: {json.dumps(value, separators=(',', ':'))}\n\n".encode("ascii")
+        if self._latest.get(name, (0, b""))[1] != text:
+            self._number += 1
+            self._latest[name] = (self._number, text)
+            changed, self._changed = self._changed, green.Event()
+            changed.set()
+
+    def close(self) -> None:
+        """All listeners come to their end: the process that serves them is to go."""
+        self._is_over = True
+        self._changed.set()
+
+
+FEED = Feed()
+
+
+def answer(visit: RequestContext) -> Response:
+    """The stream."""
+    if visit.words != ["events"]:
+        raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}")
+    headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+    return Response(FEED.listen(visit.shared_node), headers=headers, content_type="text/event-stream")

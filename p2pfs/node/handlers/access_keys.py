@@ -1,0 +1,150 @@
+"""Access keys for the S3 door: rows of the ledger, in which the secrets are sealed by the cluster's own."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import os
+import re
+import secrets
+import string
+import time
+from typing import Any
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import ROLES
+from p2pfs.core.meta.ledger import ABSENT, Change, Row, RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.session import Session
+from p2pfs.node.handlers.services import Services
+
+KIND = "key"
+_ACCESS = re.compile(r"[A-Za-z0-9._-]{3,128}")
+_SECRET = re.compile(r"[\x21-\x7e]{8,128}")
+OPEN = "open:"
+_NONCE_BYTES = 12
+_MOST = 1000
+
+
+def keys(services: Services, session: Session, line: Line) -> None:
+    """KEYS: `do` is `new`, `list` or `remove`."""
+    wish = wire.parse_json(session.body(), dict)
+    do = {"new": _new, "list": _list, "remove": _remove}.get(str(wish.get("do")))
+    if do is None:
+        raise errors.ProtocolError("KEYS does new, list or remove")
+    session.reply(wire.dump_json(do(services, wish)))
+
+
+def signer(services: Services, session: Session, line: Line) -> None:
+    """SIGNER: what an access key may, and its secret, for a door that has to check a signature."""
+    name = str(wire.parse_json(session.body(), dict).get("access_key"))
+    services.desk.refresh()
+    row = services.keeping.read(lambda reader: reader.row(RowKey(KIND, "", name)))
+    if row is None:
+        raise errors.NotFound(f"there is no access key {name[:128]!r}")
+    session.reply(wire.dump_json({**_shown(row), "secret_key": _open(services, row)}))
+
+
+def unusable_keys(services: Services) -> list[str]:
+    """The access keys whose secrets this node cannot decrypt, as far as its ledger can be read now."""
+    def is_unusable(row: Row) -> bool:
+        with contextlib.suppress(errors.Refused):
+            return not _open(services, row)
+        return True
+
+    with contextlib.suppress(errors.Unready):
+        rows = services.keeping.read(lambda reader: reader.after(RowKey(KIND), _MOST))
+        return [row.place.key for row in rows if is_unusable(row)]
+    return []
+
+
+def reencrypted(services: Services, row: Row) -> Row:
+    """An access key from a backup, as this cluster stores it. Raises Refused if its secret cannot be decrypted."""
+    value, name = json.loads(row.value or "{}"), row.place.key
+    if value["role"] not in ROLES or not _ACCESS.fullmatch(name):
+        raise errors.Refused("its name or role is invalid")
+    try:
+        secret = _open(services, row)
+    except (errors.Refused, ValueError):
+        raise errors.Refused(
+            "its secret is encrypted with another cluster secret; add that one as the second line of this node's "
+            "[cluster] secret_file for the import (a lone node's is the file own-secret), or make a new key"
+        ) from None
+    current = services.keeping.read(lambda reader: reader.row(row.place))
+    if current is not None:
+        with contextlib.suppress(errors.Refused):
+            if _open(services, current) == secret:  # encrypting it again would make equal keys differ
+                return row._replace(value=json.dumps({**value, "secret": json.loads(current.value or "{}")["secret"]}))
+    return row._replace(value=json.dumps({**value, "secret": _seal(services, name, secret)}))
+
+
+def _new(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
+    role, bucket = wish.get("role") or "store", wish.get("bucket") or ""
+    name = wish.get("access_key") or "".join(secrets.choice(string.ascii_uppercase + string.digits) for _ in range(20))
+    secret = wish.get("secret_key") or base64.b64encode(os.urandom(30)).decode()
+    if role not in ROLES:
+        raise errors.UsageError(f"{str(role)[:40]!r} is no role; there are: {', '.join(ROLES)}")
+    if not isinstance(name, str) or not _ACCESS.fullmatch(name):
+        raise errors.UsageError("an access key has 3 to 128 letters, digits, dots, hyphens and underscores")
+    if not isinstance(secret, str) or not _SECRET.fullmatch(secret):
+        raise errors.UsageError("a secret key has 8 to 128 visible ASCII characters")
+    if not isinstance(bucket, str) or len(bucket) > 63:
+        raise errors.UsageError("a bucket's name has up to 63 characters")
+    value = {"role": role, "bucket": bucket, "at": time.time_ns() // 1_000_000, "secret": _seal(services, name, secret)}
+    place = RowKey(KIND, "", name)
+    services.circle.need()
+    if services.desk.change(Change(((place, json.dumps(value)),), ((place, ABSENT),))) == place:
+        raise errors.Refused(f"there is an access key {name} already")
+    return {"access_key": name, "secret_key": secret, "role": role, "bucket": bucket}
+
+
+def _list(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
+    services.desk.refresh()
+    rows = services.keeping.read(lambda reader: reader.after(RowKey(KIND), _MOST))
+    return {"keys": list(map(_shown, rows))}
+
+
+def _remove(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
+    place = RowKey(KIND, "", str(wish.get("access_key")))
+    services.desk.refresh()
+    row = services.keeping.read(lambda reader: reader.row(place))
+    if row is None:
+        raise errors.NotFound(f"there is no access key {place.key[:128]!r}")
+    services.desk.change(Change(((place, None),)))
+    return _shown(row)
+
+
+def _shown(row: Row) -> dict[str, Any]:
+    value = json.loads(row.value or "{}")
+    return {
+        "access_key": row.place.key, "role": value["role"], "bucket": value["bucket"], "created": value["at"] / 1000,
+    }
+
+
+def _seal(services: Services, name: str, secret: str) -> str:
+    """Members whose authority is the operator's have no secret in common: there the ledger has it as it is."""
+    if not services.identity.sealing_keys:
+        return OPEN + secret
+    nonce = os.urandom(_NONCE_BYTES)
+    sealed = AESGCM(services.identity.sealing_keys[0]).encrypt(nonce, secret.encode(), name.encode())
+    return base64.b64encode(nonce + sealed).decode()
+
+
+def _open(services: Services, row: Row) -> str:
+    text: str = json.loads(row.value or "{}")["secret"]
+    if text.startswith(OPEN):
+        return text.removeprefix(OPEN)
+    data = base64.b64decode(text)
+    for key in services.identity.sealing_keys:
+        try:
+            return AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], row.place.key.encode()).decode()
+        except InvalidTag:
+            continue
+    raise errors.Refused(
+        f"the access key {row.place.key} was made with a cluster secret that is not accepted any more: make another one"
+    )

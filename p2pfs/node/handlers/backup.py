@@ -1,0 +1,88 @@
+"""DUMP and LOAD: the metadata of buckets goes into a backup, and comes back. The client moves the blocks."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta import ledger_dump, restore
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.restore import MAX_LOAD_ROWS
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.session import Session
+from p2pfs.node.handlers.objects import frozen_ledger
+from p2pfs.node.handlers.restore_rows import Item, Restorer
+from p2pfs.node.handlers.services import Services
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+
+def dump(services: Services, session: Session, line: Line) -> None:
+    """DUMP: buckets, access keys, objects and versions as of one moment, in the format of `core.meta.ledger_dump`."""
+    header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
+    try:
+        services.desk.sync()
+        services.desk.refresh()
+    except errors.Unreachable as error:  # metadata is lost, or a majority is away: export what this node has
+        header["warning"] = str(error)
+    session.part(ledger_dump.header_line(**header))
+    digest = 0
+    with frozen_ledger(services, may_lack_rows="warning" in header) as reader:
+        for page in _pages(services, reader):
+            digest += sum(map(ledger_dump.row_checksum, page))
+            lines = b"".join(map(ledger_dump.row_line, page))
+            for start in range(0, len(lines), wire.MAX_PART):
+                session.part(lines[start : start + wire.MAX_PART])
+        seq = services.local.run(lambda: reader.level.seq)
+    session.part(ledger_dump.checkpoint_line(ledger_dump.DumpCheckpoint(seq, digest & ledger_dump.DIGEST_MASK)))
+    session.reply()
+
+
+def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
+    for (kind, bucket), usage in services.local.run(reader.groups).items():
+        if kind not in restore.EXPORTED:
+            continue
+        place, count = RowKey(kind, bucket, "", restore.FIRST), 0
+        while page := services.local.run(reader.after, place, restore.PAGE):
+            yield page
+            place, count = page[-1].place, count + len(page)
+        if count != usage.rows:
+            raise errors.Corrupt(
+                f"this node's ledger has {count} of the {usage.rows} {kind} rows of {bucket!r}; ask another node"
+            )
+
+
+def load(services: Services, session: Session, line: Line) -> None:
+    """LOAD: merge rows of a backup into the ledger; the outcome of each."""
+    rows, history, force, is_partial = parse_load(session.body())
+    services.ledger.prepare_import()
+    items = [Item(row) for row in rows]
+    Restorer(services, session, restore.MergePolicy(force, force), history).apply(items, is_partial)
+    session.reply(wire.dump_json({"rows": [item.result() for item in items]}))
+
+
+def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
+    """`rows`, `displaced`, `force` and `partial` of a LOAD. Raises ProtocolError, Malformed."""
+    request = wire.parse_json(body, dict)
+    found, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
+    if not isinstance(found, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
+        raise errors.ProtocolError("LOAD has a list of rows; force and partial are true or false")
+    if len(found) > MAX_LOAD_ROWS:
+        raise errors.TooBig(f"LOAD has {len(found)} rows, at most {MAX_LOAD_ROWS}")
+    rows = list(map(Row.from_wire, found))
+    for row in rows:
+        restore.parse_value(row)
+        if restore.is_transient(row.place.kind):
+            raise errors.ProtocolError(f"rows of the kind {row.place.kind[:40]!r} are not imported")
+    return rows, displaced_history(request), force, is_partial
+
+
+def displaced_history(request: dict[str, Any]) -> str:
+    """The history for what a request displaces. Raises ProtocolError."""
+    name = request.get("displaced")
+    if not isinstance(name, str) or not re.fullmatch(f"{restore.DISPLACED}[0-9a-f]{{8}}", name):
+        raise errors.ProtocolError(f"displaced is {restore.DISPLACED} and 8 hex digits")
+    return name

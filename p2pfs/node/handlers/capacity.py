@@ -1,0 +1,74 @@
+"""Handler of ROOM: what is used and free, and what removed files still hold."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.capacity import copies_of_stores, fits
+from p2pfs.core.node_shortage import find_shortage
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.stats import ask_all, is_about_all
+
+
+class CapacityHandler(NamedTuple):
+    """Of one node, in bytes."""
+
+    id: str
+    used: int
+    free: int
+    held: int
+    """Of `used`: what no pin wants any more, as the last walk of all pins found it."""
+
+    @classmethod
+    def parse(cls, body: bytes) -> CapacityHandler:
+        """Raises ProtocolError."""
+        row = wire.parse_json(body, dict)
+        sizes = [row.get(field) for field in cls._fields[1:]]
+        if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
+            raise errors.ProtocolError("an answer to ROOM has id, used, free and held")
+        return cls(**{field: row[field] for field in cls._fields})
+
+
+def room(services: Services, session: Session, line: Line) -> None:
+    """ROOM: of this node, or of all members and what they can take together."""
+    local, cluster = services.local, services.cluster
+    ours = CapacityHandler(
+        cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes
+    )
+    if not is_about_all(line):
+        session.reply(wire.dump_json(ours._asdict()))
+        return
+    others, silent = ask_all(services, line.verb.name, CapacityHandler.parse)
+    told = {one.id: one for one in [ours, *others]}
+    members: list[dict[str, Any]] = []
+    for member in cluster.members():
+        one = told.get(member.id)
+        members.append({
+            "name": member.name, "state": member.shown_state, "used": one.used if one else member.used_bytes,
+            "free": one.free if one else member.free_bytes, "held": one.held if one else None,
+        })
+    takers = [
+        row["free"] or 0 for row, member in zip(members, cluster.members(), strict=True)
+        if member.is_reachable and not member.drains and not member.fault and member.id not in silent
+    ]
+    config = services.config.cluster
+    copies = copies_of_stores(takers, cluster.limited(config.replicas), cluster.quorum(config.write_quorum))
+    shortage = find_shortage(cluster.members(), silent, config.replicas)
+    held = sum(row["held"] or 0 for row in members)
+    session.reply(wire.dump_json({
+        "used": sum(row["used"] or 0 for row in members), "free": sum(takers), "copies": copies,
+        "fits": fits(takers, copies), "held": held, "until": _until(services) if held else None, "members": members,
+        "shortage": shortage.text if shortage else "",
+    }))
+
+
+def _until(services: Services) -> float:
+    """When the last of what is removed by now may be collected: wall clock in seconds."""
+    pinning, grace_s = services.pinning, services.config.storage.gc_grace
+    now_s = pinning.now_ms() / 1000
+    last = pinning.run(pinning.catalog.removed_since, int((now_s - grace_s) * 1000), None, 1)
+    return (last[0].removed_ms / 1000 if last else now_s) + grace_s

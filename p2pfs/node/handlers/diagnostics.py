@@ -1,0 +1,198 @@
+"""FACTS: what this node runs on and with, and whom it reaches; the same of all members, gathered in bounded time."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import math
+import os
+import platform
+import resource
+import tempfile
+import time
+from collections.abc import Callable
+from typing import Any
+
+from p2pfs import errors, green, metrics
+from p2pfs.config import ROWS, SHARED
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.core.swim.member import Member
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.members.peer import Peer
+from p2pfs.store.datadir import TEMP_ENDING
+from p2pfs.version import VERSION
+
+LOOK_S = 3.0
+"""For what a node looks at itself: its disk, its way to each member."""
+ASK_S = 8.0
+"""For the answers of all members."""
+MAX_BYTES = 256 * 1024
+"""Of one member's answer: a thousand members that it reaches fit."""
+ALIKE = (*SHARED, "storage.max_pins")
+"""Options that all nodes should have alike. None is a secret."""
+FRESH_S = 2.0
+"""For so long a look at this node serves all who ask: each writes to the disk and knocks at every member."""
+_turn = green.Semaphore(1)
+_looking = green.Semaphore(1)
+_last: tuple[float, dict[str, Any]] = (-math.inf, {})
+_of_disk = green.Group("facts-disk")
+
+
+def facts(services: Services, session: Session, line: Line) -> None:
+    """FACTS: this node's own last, those of the others before, if they are wanted."""
+    if not wire.parse_json(session.body(), dict).get("all"):
+        session.reply(wire.dump_json(own_facts(services)))
+        return
+    # Every member asks every other one: one such round at a time is enough.
+    if not _turn.acquire(timeout=2 * ASK_S):
+        raise errors.Busy("others are asking the same just now; try again in a moment")
+    try:
+        rows = gather(services)
+    finally:
+        _turn.release()
+    for row in rows[1:]:
+        session.part(wire.dump_json(row) + b"\n")
+    session.reply(wire.dump_json(rows[0]))
+
+
+def gather(services: Services) -> list[dict[str, Any]]:
+    """This node's facts, then those of the others by name. Who does not answer has a row that says why."""
+    cluster = services.cluster
+    others = [member for member in cluster.members() if member.id != cluster.id]
+    found = {member.id: {"error": f"no answer within {ASK_S:g} s"} for member in others}
+
+    def ask(member: Member) -> None:
+        found[member.id] = _ask(cluster.peer(member.id))
+
+    mine: dict[str, Any] = {}
+    reachable = [member for member in others if member.is_reachable]
+    _all_at_once(
+        [lambda: mine.update(own_facts(services)), *(functools.partial(ask, member) for member in reachable)], ASK_S
+    )
+    named = {"name": services.caller.name, "id": cluster.id, "version": VERSION}
+    rows = [{**mine, **named, "state": cluster.membership.me.shown_state, "clock_ahead_s": 0.0}]
+    for member in others:
+        # Who it is, we know better than it may say.
+        about = {"name": member.name, "id": member.id, "version": member.version, "state": member.shown_state}
+        rows.append({**found[member.id], **about})
+    return rows
+
+
+def _ask(peer: Peer) -> dict[str, Any]:
+    try:
+        body = peer.call("bulk", lambda it: it.request("FACTS", body=b"{}", first_byte_s=ASK_S), ASK_S)
+        if len(body) > MAX_BYTES:
+            raise errors.TooBig(f"its facts are {len(body)} bytes, at most {MAX_BYTES} are taken")
+        row = wire.parse_json(body, dict)
+        row.pop("error", None)
+        time_ms = row.get("time_ms")
+        if type(time_ms) is int:
+            row["clock_ahead_s"] = round(time_ms / 1000 - time.time(), 3)
+        return row
+    except errors.UnknownVerb:
+        with contextlib.suppress(errors.P2pfsError):
+            peer.read_clock("probe", LOOK_S)
+        return {"is_older": True, "clock_ahead_s": round(peer.clock_ahead_s, 3)}
+    except errors.P2pfsError as error:
+        return {"error": str(error)}
+
+
+def _all_at_once(jobs: list[Callable[[], object]], seconds: float) -> None:
+    """Run each in a greenlet; who is not done in that time is ended."""
+    group = green.Group("facts")
+    try:
+        for job in jobs:
+            group.spawn("job", job)
+        group.join(seconds)
+    finally:
+        group.close()
+
+
+def own_facts(services: Services) -> dict[str, Any]:
+    """What this node knows of itself, and what its clock says; who asks while it looks gets the same."""
+    global _last
+    with _looking:
+        if time.monotonic() - _last[0] > FRESH_S:
+            row = _look(services)
+            _last = time.monotonic(), row
+        return {**_last[1], "time_ms": int(time.time() * 1000)}
+
+
+def _look(services: Services) -> dict[str, Any]:
+    config, me = services.config, services.cluster.membership.me
+    row: dict[str, Any] = {
+        "name": services.caller.name, "id": me.id, "version": VERSION, "python": platform.python_version(),
+        "uptime_s": round(time.time() - services.started, 1),
+        "settings": {name: ROWS[name].kind.show(config.value(ROWS[name])) for name in ALIKE},
+        "open_files": len(os.listdir("/proc/self/fd")), "max_open_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+        "connections": int(metrics.CONNECTIONS.value), "max_connections": config.node.max_connections,
+        "memory_bytes": _kib("/proc/self/status", "VmRSS"), "available_bytes": _kib("/proc/meminfo", "MemAvailable"),
+        "stored_bytes": services.local.usage().bytes, "disk_fault": me.fault,
+    }
+    reach: dict[str, str] = {}
+    peers = [services.cluster.peer(it.id) for it in services.cluster.members() if it.is_reachable and it.id != me.id]
+
+    def look_at_disk() -> None:
+        row["write_s"] = LOOK_S  # until it is known that it takes less
+        row.update(services.local.run(_disk, str(config.node.data_dir)))
+        row["free_bytes"] = services.local.run(services.local.store.free_bytes)
+
+    def be_late() -> None:
+        row["late_s"] = 0.0
+        for _ in range(10):
+            due = time.monotonic() + 0.05
+            green.sleep(0.05)
+            row["late_s"] = round(max(row["late_s"], time.monotonic() - due), 3)
+
+    def knock(peer: Peer) -> None:
+        reach[peer.member.id] = f"no answer within {LOOK_S:g} s"
+        try:
+            peer.read_clock("probe", LOOK_S)
+            reach[peer.member.id] = ""
+        except errors.P2pfsError as error:
+            reach[peer.member.id] = str(error)
+
+    # A disk that hangs holds its thread, and whoever waits for it: it is not among those that are waited for.
+    disk = [] if me.fault else [_of_disk.spawn("look", look_at_disk)]
+    _all_at_once([be_late, *(functools.partial(knock, peer) for peer in peers)], LOOK_S)
+    green.wait(disk, 1.0)
+    row["reach"] = [{"name": it.member.name, "id": it.member.id, "error": reach[it.member.id]} for it in peers]
+    return row
+
+
+def _disk(data_dir: str) -> dict[str, Any]:
+    """What the disk is, and what it takes to make something durable on it. Runs in a native thread."""
+    found: dict[str, Any] = {"file_system": _file_system(data_dir)}
+    with contextlib.suppress(OSError):
+        room = os.statvfs(data_dir)
+        found["free_files"] = room.f_favail if room.f_files else None
+    with contextlib.suppress(OSError), tempfile.NamedTemporaryFile(dir=data_dir, suffix=TEMP_ENDING) as file:
+        began = time.monotonic()
+        file.write(bytes(4096))
+        file.flush()
+        os.fsync(file.fileno())
+        found["write_s"] = round(time.monotonic() - began, 3)
+    return found
+
+
+def _file_system(path: str) -> str | None:
+    """Its type by proc(5), mountinfo; None where the system does not tell."""
+    with contextlib.suppress(OSError, IndexError):
+        device = os.stat(path).st_dev
+        wanted = f"{os.major(device)}:{os.minor(device)}"
+        with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as mounts:
+            for mount in mounts:
+                if mount.split()[2] == wanted:
+                    return mount.partition(" - ")[2].split()[0]
+    return None
+
+
+def _kib(path: str, name: str) -> int | None:
+    """A figure of a file in /proc, in bytes; None where the node may not look."""
+    with contextlib.suppress(OSError, ValueError), open(path, encoding="ascii", errors="replace") as file:
+        for line in file:
+            if line.startswith(f"{name}:"):
+                return int(line.split()[1]) * 1024
+    return None

@@ -1,0 +1,205 @@
+"""The health of the whole cluster: every member is asked for what its audit found, and that is added up."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from p2pfs import errors, green
+from p2pfs.core.health import (
+    Away,
+    Closed,
+    Figures,
+    Health,
+    Problem,
+    judge,
+    of_blocks,
+    problems_from_wire,
+    total,
+    worst_first,
+)
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.node_shortage import Shortage, find_shortage
+from p2pfs.core.protocol import wire
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view, raft_from_wire
+from p2pfs.node.handlers.problems import own_problems
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.members.peer import Peer
+
+ASK_S = 2.0
+LOST_MOST = 100
+"""Lost pins that one member tells of."""
+
+
+class Lost(NamedTuple):
+    """A pin below which blocks are lost."""
+
+    cid: str
+    name: str
+    blocks: int
+    bytes: int
+
+
+class Checkup(NamedTuple):
+    """What this node knows of its own state and tells the others."""
+
+    figures: Figures
+    is_current: bool
+    is_done_once: bool
+    """It was through once since its start."""
+    oldest_scrub_s: float | None
+    lost: list[Lost]
+    problems: tuple[Problem, ...] = ()
+    ledger: LedgerReport = LedgerReport()
+
+    def to_wire(self) -> dict[str, Any]:
+        """The answer to HEALTH."""
+        return self.figures.to_wire() | {
+            "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
+            "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
+            "raft": self.ledger.raft and self.ledger.raft._asdict(), "is_ledger_failing": self.ledger.is_failing,
+        }
+
+    @classmethod
+    def from_wire(cls, body: bytes) -> Checkup:
+        """Check an answer to HEALTH. Raises ProtocolError."""
+        value = wire.parse_json(body, dict)
+        oldest, lost = value.get("oldest_scrub_s"), value.get("lost")
+        is_current, is_done_once = value.get("is_current"), value.get("is_done_once")
+        if not isinstance(is_current, bool) or not isinstance(is_done_once, bool):
+            raise errors.ProtocolError("an answer to HEALTH does not say how current it is")
+        if not isinstance(oldest, int | float | None):
+            raise errors.ProtocolError("an answer to HEALTH has no oldest_scrub_s")
+        if not isinstance(lost, list) or len(lost) > LOST_MOST:
+            raise errors.ProtocolError(f"an answer to HEALTH lists at most {LOST_MOST} lost pins")
+        return cls(
+            Figures.from_wire(value), is_current, is_done_once, oldest, [_lost(row) for row in lost],
+            tuple(problems_from_wire(value.get("problems", []))),
+            LedgerReport(raft_from_wire(value.get("raft")), value.get("is_ledger_failing") is True),
+        )
+
+
+def _lost(row: object) -> Lost:
+    if not isinstance(row, dict) or {type(row.get(key)) for key in ("cid", "name")} != {str} \
+            or {type(row.get(key)) for key in ("blocks", "bytes")} != {int}:
+        raise errors.ProtocolError("a lost pin in an answer to HEALTH has cid, name, blocks and bytes")
+    try:
+        return Lost(str(CID.parse(row["cid"])), row["name"], row["blocks"], row["bytes"])
+    except errors.BadCid as error:
+        raise errors.ProtocolError(f"a lost pin in an answer to HEALTH: {error}") from None
+
+
+def checkup(services: Services) -> Checkup:
+    """This node's own."""
+    audit = services.audit
+    lost = [Lost(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:LOST_MOST]]
+    is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
+    return Checkup(
+        audit.figures, audit.is_current, audit.is_done_once, services.scrub.progress()["oldest_s"], lost,
+        tuple(own_problems(services)), LedgerReport(services.ledger.status(), is_failing),
+    )
+
+
+class Overview(NamedTuple):
+    """The cluster, as far as it answers."""
+
+    health: Health
+    figures: Figures
+    lost: list[Lost]
+    problems: list[Problem]
+    ledger: LedgerView | None
+    shortage: Shortage | None
+
+
+def ask_checkups(peers: Iterable[Peer]) -> dict[str, Checkup]:
+    """By id, of those that answer within ASK_S."""
+    checkups: dict[str, Checkup] = {}
+
+    def ask(peer: Peer) -> None:
+        with contextlib.suppress(errors.P2pfsError):
+            body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=ASK_S), ASK_S)
+            checkups[peer.member.id] = Checkup.from_wire(body)
+
+    group = green.Group("overview")
+    try:
+        for peer in peers:
+            group.spawn(f"health-{peer.member.name}", ask, peer)
+        group.join(ASK_S)
+    finally:
+        group.close()
+    return checkups
+
+
+def overview(services: Services) -> Overview:
+    """Ask everybody who lives; takes ASK_S at most."""
+    cluster, config = services.cluster, services.config
+    peers = cluster.live_peers()
+    by_id = {cluster.id: checkup(services), **ask_checkups(peers)}
+    silent = {peer.member.id: peer.member.name for peer in peers if peer.member.id not in by_id}
+    checkups: dict[str, Checkup] = {}
+    for id, found in by_id.items():
+        checkups[_free_name(checkups, cluster.name_of(id))] = found
+    unmet = ["any seed"] if cluster.knows_nobody else []
+    problems = worst_first(it for found in checkups.values() for it in found.problems)
+    shortage = find_shortage(cluster.members(), silent, config.cluster.replicas)
+    health = judge(
+        figures={name: found.figures for name, found in checkups.items()}, away=_away(services),
+        silent=sorted([*silent.values(), *unmet]), wanted=cluster.limited(config.cluster.replicas),
+        replicas=config.cluster.replicas, rate=config.repair.rate,
+        is_current=all(found.is_current for found in checkups.values()),
+        unaudited=sorted(name for name, found in checkups.items() if not found.is_done_once), closed=_closed(services),
+        problems=problems, shortage=shortage,
+        full=[it.name for it in cluster.members() if it.used_bytes and not it.has_room(wire.MAX_BLOCK)],
+    )
+    figures = total([found.figures for found in checkups.values()])
+    lost = _merged([lost for found in checkups.values() for lost in found.lost])
+    ledger = ledger_view({it.id: it.name for it in cluster.members()}, {id: it.ledger for id, it in by_id.items()})
+    return Overview(health, figures, lost, problems, ledger, shortage)
+
+
+def local_faults(services: Services) -> list[str]:
+    """The reasons for an unhealthy verdict that this node knows without asking."""
+    problems = [*own_problems(services), *of_blocks(services.audit.figures, ())]
+    unmet = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.knows_nobody else []
+    shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
+    short = [] if shortage is None else [shortage.text]
+    away = [f"away: {it.name}; bring it back, or `forget` it" for it in services.cluster.absent()]
+    return [*short, *(it.text for it in problems), *away, *(it.text for it in _closed(services)), *unmet]
+
+
+def _closed(services: Services) -> list[Closed]:
+    cluster, me = services.cluster, services.cluster.membership.me
+    found = [Closed(it.name, me.name, ", ".join(it.addresses)) for it in cluster.unreached.values()]
+    if others := cluster.unreached_by:
+        found.append(Closed(me.name, ", ".join(it.name for it in others), ", ".join(me.addresses)))
+    return found
+
+
+def _free_name(taken: dict[str, Checkup], name: str) -> str:
+    """Two members may have one name: both count."""
+    while name in taken:
+        name += "'"
+    return name
+
+
+def _away(services: Services) -> list[Away]:
+    now, out_after_s = time.monotonic(), services.cluster.out_after_s
+    known = services.cluster.membership.known()
+    return [
+        Away(one.member.name, out_after_s - (now - one.state_since)) for one in known if one.member.state == "dead"
+    ] + [
+        Away(row.name, out_after_s - row.fault_s, row.fault) for row, *_ in known if row.fault and row.is_reachable
+    ]
+
+
+def _merged(losses: list[Lost]) -> list[Lost]:
+    """Each member is in charge of some of a pin's blocks."""
+    sums: dict[tuple[str, str], Lost] = {}
+    for lost in losses:
+        before = sums.get((lost.cid, lost.name))
+        sums[lost.cid, lost.name] = lost if before is None else lost._replace(
+            blocks=before.blocks + lost.blocks, bytes=before.bytes + lost.bytes
+        )
+    return list(sums.values())

@@ -1,0 +1,65 @@
+"""Logs a warning when something makes `status` unhealthy, and a line when it is over, whether anybody asks or not.
+
+Each node logs what it knows itself, so that no requests are needed. A failed disk is logged by `node/repair/disk_monitor.py`.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+
+from p2pfs import green
+from p2pfs.node.handlers.health import local_faults
+from p2pfs.node.handlers.problems import lacks_records
+from p2pfs.node.handlers.services import Services
+
+log = logging.getLogger(__name__)
+
+INTERVAL_S = 2.0
+_AMOUNTS = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: (?:[KMGTP]?i?B|ms|[smhd])\b)? ?")
+
+
+class HealthMonitor:
+    """One for each node."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._group = green.Group("health")
+        self._seen: set[str] = set()
+        self._logged: dict[str, str] = {}
+        self._audited_with: set[str] = set()
+
+    def start(self) -> None:
+        """Begin."""
+        self._group.loop("monitor", self._step, first_s=INTERVAL_S)
+
+    def stop(self) -> None:
+        """End."""
+        self._group.close()
+
+    def _step(self) -> float:
+        before = self._seen
+        self.log_changes(local_faults(self._services))
+        if before and not self._seen and self._services.audit.report.held_up:
+            self._services.audit.run()  # or `status` would give that reason until the next pass, in an hour
+        self._recheck_catalog()
+        return INTERVAL_S
+
+    def log_changes(self, faults: list[str]) -> None:
+        """A fault is logged when it is seen twice in a row. One whose amounts change is still the same fault."""
+        current = {_AMOUNTS.sub("", text): text for text in faults}
+        for key, text in current.items():
+            if key in self._seen and key not in self._logged:
+                log.warning("unhealthy: %s", text)
+                self._logged[key] = text
+        for key in self._logged.keys() - current.keys() - self._seen:
+            log.info("resolved: %s", self._logged.pop(key))
+        self._seen = set(current)
+
+    def _recheck_catalog(self) -> None:
+        """Only an audit finds that a damaged catalog is complete again: run one when other members can be asked."""
+        services = self._services
+        peers = {peer.member.id for peer in services.cluster.live_peers()} if lacks_records(services) else set()
+        if peers and peers != self._audited_with:
+            services.audit.run()
+        self._audited_with = peers

@@ -1,0 +1,72 @@
+"""TOKEN and ADMIT: who may come in by HTTP. The doors ask the node; the key that tokens are made with stays here."""
+
+from __future__ import annotations
+
+import logging
+import os
+import time
+
+from p2pfs import errors
+from p2pfs.config.kinds import is_wildcard
+from p2pfs.core.auth import tokens
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.connection import split_address
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.services import Services
+
+log = logging.getLogger(__name__)
+
+MAX_S = 3650 * 24 * 3600
+
+
+def token(services: Services, session: Session, line: Line) -> None:
+    """TOKEN: a new one, and where this node's HTTP door is."""
+    wishes = wire.parse_json(session.body(), dict)
+    role, seconds = wishes.get("role"), wishes.get("seconds")
+    if not isinstance(role, str) or type(seconds) is not int:
+        raise errors.ProtocolError("TOKEN takes role, a text, and seconds, a whole number")
+    if role not in ROLES:
+        raise errors.UsageError(f"{role[:40]!r} is no role; there are: {', '.join(ROLES)}")
+    if ROLES[role] & ~session.party.rights:
+        raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot give it")
+    if not 60 <= seconds <= MAX_S:
+        raise errors.UsageError(f"a token is good for a minute to {MAX_S // 86400} days")
+    # Nobody gives for longer than he has, either.
+    expires = int(min(time.time() + seconds, session.party.ends))
+    text, made = tokens.make(services.identity.token_keys[0], role, expires, _new_id(session))
+    log.info("made a token", extra={"id": made.id, "role": role})
+    session.reply(wire.dump_json({
+        "token": text, **made._asdict(), "url": _url(services, session), "why_closed": services.doors.why_closed,
+    }))
+
+
+def _new_id(session: Session) -> bytes:
+    """By chance; for a client that could not grant a certificate either, its own id: who revokes it has its tokens."""
+    party = session.party
+    if party.kind == "client" and party.id is not None and Right.ADMINISTER not in party.rights:
+        return tokens.id_bytes(party.id)
+    return os.urandom(tokens.ID_BYTES)
+
+
+def _url(services: Services, session: Session) -> str:
+    """Where who asks finds the HTTP door. To one that listens everywhere, the way is that to the node."""
+    scheme, _, address = services.doors.url.rstrip("/").partition("://")
+    if not address or not is_wildcard(address):
+        return services.doors.url
+    host, port = "127.0.0.1", split_address(address)[1]
+    if session.party.kind != "local":
+        host = services.cluster.membership.me.addresses[0].rpartition(":")[0]
+    return f"{scheme}://{host}:{port}/"
+
+
+def admit(services: Services, session: Session, line: Line) -> None:
+    """ADMIT: what a token says, `{id, role, expires}`, if it is one of ours and still good. Else IDENTITY."""
+    text = wire.parse_json(session.body(), dict).get("token")
+    if not isinstance(text, str):
+        raise errors.ProtocolError("ADMIT takes token, a text")
+    found = tokens.check(services.identity.token_keys, text, time.time())
+    if found.id in services.cluster.membership.revoked:
+        raise errors.IdentityRefused(f"the token {found.id} was revoked; p2pfs-cli token makes another one")
+    session.reply(wire.dump_json(found._asdict()))

@@ -1,0 +1,108 @@
+"""Handler of IMPORT: the blocks of a CAR, each verified, then a pin for each of its roots."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld import car
+from p2pfs.core.ipld.balanced import Block, Link
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, code_of, digest_of
+from p2pfs.core.meta.pins import MAX_COUNT, Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.commit import make_pins, renew, secure
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store import new_ingest, new_pin, read_options, rights_of, running
+from p2pfs.node.handlers.store_records import Parts
+from p2pfs.node.transfer.ingest import Ingest
+
+
+def import_car(services: Services, session: Session, line: Line) -> None:
+    """IMPORT: every verified block to its owners, then a pin for each root whose whole DAG is there."""
+    options = read_options(session.body())
+    session.title = options.get("name", "")
+    services.pinning.check_room()
+    ingest = new_ingest(services, options)
+    with running(session, ingest):
+        parts = Parts(session)
+        reader = car.CarReader(lambda count: _read_exactly(parts, count))
+        is_known = False
+        for cid, data in reader:
+            ingest.check()
+            if not is_known and code_of(cid.multihash) == SHA2_512:
+                _check_members(services, cid)
+                is_known = True
+            if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: they share syncs
+                ingest.place_branches([Block(cid, data)])
+            else:
+                _place_copy(ingest, cid, data)
+        ingest.join()
+        came = ingest.blocks
+        found = [_root(services, ingest, root, options) for root in reader.roots]
+        renew(services, ingest)
+        make_pins(services, ingest, [pin for pin, _ in found], rights_of(session, options))
+    session.reply(wire.dump_json({
+        "roots": [row for _, row in found], "blocks": came, "new_blocks": ingest.new_blocks,
+        "new_bytes": ingest.new_bytes, "replicas": ingest.fewest_copies,
+    }))
+
+
+def _check_members(services: Services, cid: CID) -> None:
+    """Raises Refused when a member is of a version that does not know the hash.
+
+    It could hold no copy, would refuse every question that names such a block beside others, and every record of a pin
+    with such a root.
+    """
+    for peer in services.cluster.live_peers():
+        try:
+            peer.have("check", [cid])
+        except errors.ProtocolError:
+            raise errors.Refused(
+                f"{peer.member.name} is of an older version, which does not know the hash of {cid}; update it first"
+            ) from None
+
+
+def _read_exactly(parts: Parts, count: int) -> bytes:
+    data = bytearray(count)
+    done = 0
+    while done < count:
+        got = parts.read_into(memoryview(data)[done:])
+        if not got:
+            break
+        done += got
+    return bytes(data[:done])
+
+
+def _place_copy(ingest: Ingest, cid: CID, data: bytes) -> None:
+    view = ingest.buffer()
+    view[: len(data)] = data
+
+    def place() -> None:
+        try:
+            with view[: len(data)] as block:
+                ingest.place(cid, block)
+            ingest.bytes += len(data)
+        finally:
+            ingest.buffers.give(view)
+
+    ingest.spawn(f"import-{cid}", place)
+
+
+def _root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
+    """The pin of an imported root, and the row that tells of it.
+
+    Raises NotFound when its DAG is not whole, Malformed when it claims more bytes than a pin can tell of.
+    """
+    blocks = secure(services, ingest, root)
+    entry = services.reader.entry(root)
+    size = entry["size"] if entry["size"] is not None else services.reader.leaf_bytes(root)
+    if size > MAX_COUNT:
+        raise errors.Malformed(f"{root} claims to hold {size} bytes, which nothing does")
+    sha256 = None
+    if entry["type"] == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
+        sha256 = digest_of(root.multihash).hex()
+    pin = new_pin(services, Link(root, size, size), blocks, options, sha256)
+    return pin, {"cid": str(root), "name": options.get("name", ""), **entry, "pinned": True}

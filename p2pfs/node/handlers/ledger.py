@@ -1,0 +1,97 @@
+"""Handlers about the ledger: between members, and for the doors that keep buckets in it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta.ledger import Change, RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.session import Session
+from p2pfs.node.handlers.peer_requests import member_id
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta import orphaned_uploads
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+MAX_ROWS = 1001
+"""Of one answer: a page, and whether there is more."""
+
+
+def keep(services: Services, session: Session, line: Line) -> None:
+    """KEEP: listen to a keeper, and answer it."""
+    sender, whom = line.args
+    if sender.partition("/")[0] != member_id(session):
+        raise errors.IdentityRefused(f"KEEP says {sender[:64]}, the certificate says {member_id(session)}")
+    session.reply(services.keeping.hear(sender, whom, session.body()))
+
+
+def learn(services: Services, session: Session, line: Line) -> None:
+    """LEARN: what changed after the change that the caller has."""
+    session.reply(services.circle.teach(member_id(session), wire.parse_json(session.body(), dict)))
+
+
+def enter(services: Services, session: Session, line: Line) -> None:
+    """ENTER: make changes, or say of each what was not as its writer saw it."""
+    changes = [Change.from_wire(row) for row in wire.parse_json(session.body(), list)]
+    session.reply(wire.dump_json(services.desk.decide(changes)))
+
+
+def newest(services: Services, session: Session, line: Line) -> None:
+    """NEWEST: the number of the last change that somebody may have seen, and what the caller lacks of them."""
+    session.reply(services.desk.newest_and_news(line.args[0]))
+
+
+def found(services: Services, session: Session, line: Line) -> None:
+    """FOUND: say whether there is a ledger, and promise to begin none."""
+    session.reply(services.circle.promise(member_id(session)))
+
+
+def raft(services: Services, session: Session, line: Line) -> None:
+    """RAFT: the state of this node's ledger, for another member to compare with its own."""
+    session.reply(wire.dump_json(services.ledger.describe(wire.parse_json(session.body(), dict))))
+
+
+# --- for doors ---------------------------------------------------------------------------------------
+
+def rows(services: Services, session: Session, line: Line) -> None:
+    """ROWS: several questions at once, answered as of one moment.
+
+    `places`: the rows there, or null. `after`, `limit`, `until`: the next rows of a kind and bucket. `usage`: how many
+    rows of a kind a bucket has, and their bytes. `is_old_enough`: do not ask the clerk first. An answer says `is_cut`
+    when not all rows up to `limit` fit into it. `clock`, alone: the node's `stamp_ms` and `confirmed_ms`.
+    """
+    wish = wire.parse_json(session.body(), dict)
+    if wish.keys() == {"clock"}:
+        clock = services.clock
+        session.reply(wire.dump_json({"stamp_ms": clock.object_stamp_ms(), "confirmed_ms": clock.confirmed_ms()}))
+        return
+    if not wish.get("is_old_enough"):
+        services.desk.refresh()
+    answer = services.keeping.read(lambda reader: _answer(reader, wish))
+    while len(body := wire.dump_json(answer)) > wire.MAX_BLOCK and len(found := answer.get("rows", ())) > 1:
+        answer |= {"rows": found[: max(1, len(found) * wire.MAX_BLOCK // len(body))], "is_cut": True}
+    session.reply(body)
+
+
+def _answer(reader: LedgerReader, wish: dict[str, Any]) -> dict[str, Any]:
+    answer: dict[str, Any] = {}
+    try:
+        if "places" in wish:
+            found = [reader.row(RowKey(*place)) for place in wish["places"][:MAX_ROWS]]
+            answer["places"] = [None if row is None else row.to_wire() for row in found]
+        if "after" in wish:
+            limit = min(int(wish.get("limit", MAX_ROWS)), MAX_ROWS)
+            answer["rows"] = reader.wire_after(RowKey(*wish["after"]), limit, wish.get("until"))
+        if "usage" in wish:
+            answer["usage"] = reader.usage(*wish["usage"])
+    except (TypeError, ValueError) as error:
+        raise errors.ProtocolError(f"ROWS: {str(error)[:80]}") from None
+    return answer
+
+
+def change(services: Services, session: Session, line: Line) -> None:
+    """CHANGE: one change; the number that it got, or the place that was not as it was seen."""
+    wanted = Change.from_wire(wire.parse_json(session.body(), dict))
+    services.circle.need()
+    session.reply(wire.dump_json({"outcome": orphaned_uploads.apply(services.keeping, services.desk, wanted)}))

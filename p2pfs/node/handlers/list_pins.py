@@ -1,0 +1,202 @@
+"""Handler of PAGE: some of the pins, or each name once, and where the list goes on."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+import itertools
+import json
+import time
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, DAG_PB
+from p2pfs.core.ipld.root_kind import kind_of
+from p2pfs.core.meta.pins import MAX_NAME_BYTES, Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers import remove
+from p2pfs.node.handlers.read import pin_row
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta.versions import check_pattern
+
+MAX_PINS = 1000
+PAGE_BYTES = 1024 * 1024
+"""A page ends before its limit when its names are so long."""
+SLICE = 250
+"""Pins that are looked at together."""
+PAGE_S = 0.1
+"""One that has to look for what fits ends after so long, with what it has: who waits sees the first names at once."""
+
+Row = tuple[Pin, dict[str, Any]]
+
+
+class PageRequest(NamedTuple):
+    """What is listed, as the body of PAGE says it."""
+
+    limit: int
+    after: Pin | None
+    name: str | None
+    removed: bool
+    """What `restore` can bring back: versions of the name; without one, the names that are gone."""
+    ref: str | None
+    """With `removed`: only what `restore` of this REF would bring back."""
+    newest: bool
+    """Each name once, by its newest version."""
+    pattern: str | None
+    """A shell's: names that it fits."""
+    begins: str | None
+    """No pins, but names that begin so: for completion, which has a tenth of a second."""
+
+    @classmethod
+    def parse(cls, body: bytes) -> PageRequest:
+        """Raises UsageError, ProtocolError."""
+        given = wire.parse_json(body, dict)
+        limit, after, name, pattern, ref, begins = map(
+            given.get, ("limit", "after", "name", "pattern", "ref", "begins")
+        )
+        if type(limit) is not int or not 1 <= limit <= MAX_PINS:
+            raise errors.UsageError(f"limit is a number from 1 to {MAX_PINS}")
+        if not all(isinstance(text, str | None) for text in (name, pattern, ref, begins)):
+            raise errors.ProtocolError("name, pattern, ref and begins are texts, or null for pins of all names")
+        if pattern is not None:
+            check_pattern(pattern)
+        last = None if after is None else _parse_place(after)
+        return cls(limit, last, name, bool(given.get("removed")), ref, bool(given.get("newest")), pattern, begins)
+
+
+def page(services: Services, session: Session, line: Line) -> None:
+    """PAGE: pins, and what to give as `after` to get the next ones; null when these were the last."""
+    wish = PageRequest.parse(session.body())
+    if wish.begins is not None:
+        names = services.pinning.run(services.pinning.catalog.names_from, wish.begins, wish.limit)
+        session.reply(wire.dump_json({"names": fitting(names), "next": None}))
+        return
+    if wish.removed and wish.ref is not None:
+        found, last = _first(_to_restore(services, wish.ref, wish.after), wish.limit)
+    elif wish.name is None and (wish.newest or wish.removed or wish.pattern is not None):
+        found, last = _look(services, wish)
+    else:
+        found, last = _first(_plain(services, wish), wish.limit)
+    rows = b",".join(wire.dump_json(pin_row(pin) | more) for pin, more in found)
+    session.reply(b'{"pins":[' + rows + b'],"next":' + wire.dump_json(_place(last) if last else None) + b"}")
+
+
+def fitting(names: list[str]) -> list[str]:
+    """As many as fit into an answer, and the last one."""
+    room = PAGE_BYTES - 6 * MAX_NAME_BYTES - 100
+    sizes = itertools.accumulate(len(wire.dump_json(name)) + 1 for name in names)
+    return list(dict.fromkeys([*names[: sum(size <= room for size in sizes)], *names[-1:]]))
+
+
+class Rows(list[Row]):
+    """Those of one page."""
+
+    def __init__(self, most: int) -> None:
+        super().__init__()
+        self._most = most
+        self._bytes = 0
+
+    def add(self, pin: Pin, more: dict[str, Any]) -> None:
+        """One more."""
+        self.append((pin, more))
+        self._bytes += 400 + 6 * len(pin.name)  # as long as JSON makes it at most
+
+    @property
+    def is_full(self) -> bool:
+        """It is to end here."""
+        return len(self) == self._most or self._bytes > PAGE_BYTES
+
+
+def _first(found: Iterable[Row], limit: int) -> tuple[list[Row], Pin | None]:
+    """As many as a page has, and the last of them if there are more."""
+    rows = Rows(limit)
+    for pin, more in found:
+        if rows.is_full:
+            return rows, rows[-1][0]
+        rows.add(pin, more)
+    return rows, None
+
+
+def _plain(services: Services, wish: PageRequest) -> Iterator[Row]:
+    """Pins, of one name or all; or what was removed of a name."""
+    pinning, catalog = services.pinning, services.pinning.catalog
+    if wish.name is None:
+        return ((pin, {}) for pin in pinning.run(catalog.pins, wish.after, wish.limit + 1))
+    if not wish.removed:
+        return ((pin, {}) for pin in pinning.run(catalog.named, wish.name, wish.after, wish.limit + 1))
+    removed = pinning.run(catalog.removed_since, _kept_since_ms(services), wish.after, wish.limit + 1, wish.name)
+    return ((pin, _until(services, pin)) for pin in removed)
+
+
+def _kept_since_ms(services: Services) -> int:
+    """What was removed earlier may be collected."""
+    return services.pinning.now_ms() - int(services.config.storage.gc_grace * 1000)
+
+
+def _until(services: Services, pin: Pin) -> dict[str, Any]:
+    """Of a tombstone, for its row: how long it can be restored."""
+    return {"until": pin.removed_ms / 1000 + services.config.storage.gc_grace} if pin.removed else {}
+
+
+def _to_restore(services: Services, ref: str, after: Pin | None) -> Iterator[Row]:
+    """What RESTORE would bring back: nothing, where a REF is pinned and no version of it was removed."""
+    for pin in remove.find_to_restore(services, ref):
+        if pin.removed and (after is None or _rank(pin) > _rank(after)):
+            yield pin, _until(services, pin)
+
+
+def _rank(pin: Pin) -> tuple[int, bytes, str]:
+    """Where it stands in a list, newest first."""
+    return -pin.stamp, pin.cid.encode(), pin.name
+
+
+def _look(services: Services, wish: PageRequest) -> tuple[list[Row], Pin | None]:
+    """What fits, of as many pins as can be looked at in PAGE_S."""
+    last, rows, end = wish.after, Rows(wish.limit), time.monotonic() + PAGE_S
+    catalog, count, pattern = services.pinning.catalog, min(wish.limit, SLICE), wish.pattern or "*"
+    while True:
+        if wish.removed:
+            found, beyond = services.pinning.run(
+                catalog.look_removed, _kept_since_ms(services), last, count, pattern
+            )
+        else:
+            found, beyond = services.pinning.run(catalog.look, last, count, pattern, not wish.newest)
+        for number, (pin, versions) in enumerate(found, 1):
+            rows.add(pin, {"versions": versions, "type": _type(services, pin), **_until(services, pin)})
+            if rows.is_full:
+                return rows, pin if beyond is not None or number < len(found) else None
+        last = beyond
+        if last is None or time.monotonic() > end:
+            return rows, last
+
+
+def _type(services: Services, pin: Pin) -> str | None:
+    """As far as this node's disk tells: a list waits for no other one."""
+    if pin.sha256 is not None or pin.cid.is_leaf:
+        return "file"
+    if pin.cid.codec != DAG_PB or not services.local.have([pin.cid.multihash])[0]:
+        return None
+    try:
+        return kind_of(services.fetcher.branch(pin.cid))
+    except errors.P2pfsError:
+        return None
+
+
+def _place(pin: Pin) -> str:
+    """Where a list went on behind this pin, as one word."""
+    return base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode()).decode("ascii")
+
+
+def _parse_place(text: object) -> Pin:
+    """The pin that `_place` was given, as far as queries look at it. Raises UsageError."""
+    try:
+        stamp, cid, name = json.loads(base64.urlsafe_b64decode(str(text)))
+        if type(stamp) is not int or not 0 <= stamp < 2**63 or not isinstance(name, str) or not isinstance(cid, str):
+            raise ValueError
+        name.encode("utf-8")
+        return Pin(CID.parse(cid), name, 0, None, 0, 0, 0, stamp, "")
+    except (binascii.Error, ValueError, TypeError, RecursionError, errors.BadCid):
+        raise errors.UsageError("after is what the page before said as `next`, and nothing else") from None

@@ -1,0 +1,120 @@
+"""Verbs for lists that people look through: VERSIONS, TRANSFERS. PAGE is in `listing`."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from itertools import pairwise
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.read import pin_row, send_rows
+from p2pfs.node.handlers.services import Running, Services
+
+MAX_SHOWN = 1000
+MAX_COMPARED = 256 * 1024
+"""Blocks of a version that are compared with another's: some 30 MB while that lasts."""
+KINDS = {
+    "STORE": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get", "POUR": "get",
+    "EXPORT": "export",
+}
+"""What TRANSFERS calls these verbs."""
+
+Handler = Callable[[Services, Session, Line], None]
+
+
+def versions(services: Services, session: Session, line: Line) -> None:
+    """VERSIONS: the pins of a name; each is compared with the one that it followed."""
+    name = line.args[0]
+    if not _is_pinned(services, name):
+        raise errors.NotFound(f"no pin is called {name[:200]!r}")
+
+    def pins() -> Iterator[Pin | None]:
+        after = None
+        while some := services.pinning.run(services.pinning.catalog.named, name, after, 100):
+            yield from some
+            after = some[-1]
+        yield None
+
+    def rows() -> Iterator[dict[str, Any]]:
+        known: set[bytes] | None = None
+        for pin, before in pairwise(pins()):
+            assert pin is not None
+            mine = known if known is not None else _blocks(services, pin)
+            known, count, size = _shared(services, mine, before)
+            yield {**pin_row(pin), "shared_blocks": count, "shared_bytes": size}
+
+    send_rows(session, rows())
+    session.reply()
+
+
+def _is_pinned(services: Services, name: str) -> bool:
+    """Is there a pin of this name, here or as far as the others know?"""
+    def look() -> bool:
+        return services.pinning.run(services.pinning.catalog.find_name, name) is not None
+
+    if look():
+        return True
+    services.levelling.catch_up()
+    return look()
+
+
+def _blocks(services: Services, pin: Pin) -> set[bytes] | None:
+    if pin.blocks > MAX_COMPARED:
+        return None
+    try:
+        return {visit.cid.multihash for visit in services.reader.walk(pin.cid)}
+    except errors.P2pfsError:
+        return None
+
+
+def _shared(
+    services: Services, mine: set[bytes] | None, before: Pin | None
+) -> tuple[set[bytes] | None, int | None, int | None]:
+    """The blocks of the version before, and how many of mine are among them, with their bytes."""
+    if before is None or before.blocks > MAX_COMPARED:
+        return None, None, None
+    theirs: set[bytes] = set()
+    count = size = 0
+    try:
+        for visit in services.reader.walk(before.cid):
+            theirs.add(visit.cid.multihash)
+            if mine is not None and visit.cid.multihash in mine:
+                count += 1
+                size += visit.size
+    except errors.P2pfsError:  # a version of which a branch is lost is one all the same
+        return None, None, None
+    return (theirs, None, None) if mine is None else (theirs, count, size)
+
+
+def shown(handler: Handler) -> Handler:
+    """Have TRANSFERS tell of a verb's requests."""
+    def run(services: Services, session: Session, line: Line) -> None:
+        ref = line.args[0] if line.args else ""
+        services.running[session] = Running(KINDS[line.verb.name], ref, time.time())
+        try:
+            handler(services, session, line)
+        finally:
+            del services.running[session]
+
+    return run
+
+
+def transfers(services: Services, session: Session, line: Line) -> None:
+    """TRANSFERS: what runs now."""
+    session.reply(wire.dump_json({"transfers": [
+        _transfer(who, running) for who, running in list(services.running.items())[:MAX_SHOWN]
+    ]}))
+
+
+def _transfer(session: Session, running: Running) -> dict[str, Any]:
+    progress = session.progress() if session.progress is not None else {"bytes": session.sent_bytes}
+    return {
+        "kind": running.kind, "name": running.ref or session.title, "bytes": progress["bytes"],
+        "size": progress.get("size"), "since": running.since,
+        "address": "" if session.party.kind == "local" else session.party.address,
+    }

@@ -1,0 +1,162 @@
+"""OBJECT and SNAPSHOT: what is stored comes into a bucket, and a bucket becomes a pin. No byte of content moves."""
+
+from __future__ import annotations
+
+import contextlib
+import mimetypes
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.balanced import Link
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.meta.buckets import OBJECT, SCHEME, split_name, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.session import Session
+from p2pfs.node.handlers.commit import make_pins, renew, secure
+from p2pfs.node.handlers.read import find, objects
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store import new_ingest, new_pin, running
+from p2pfs.node.transfer.ingest import Folder, Ingest
+from p2pfs.store.meta.ledger_reader import LedgerReader
+
+PAGE = 1000
+DATE = "%Y-%m-%dT%H%M%SZ"
+"""Without colons, which scp and tar take for those behind a host."""
+
+
+def put_object(services: Services, session: Session, line: Line) -> None:
+    """OBJECT: keep what a REF means as `s3://BUCKET/KEY`, too. Every block has its copies when it is there."""
+    bucket, key = split_name(line.args[1])
+    if not key:
+        raise errors.UsageError(f"{line.args[1]!r}: an object is called {SCHEME}BUCKET/KEY")
+    shelves = objects(services)
+    shelves.bucket(bucket)
+    cid = find(services, line).cid
+    entry = services.reader.entry(cid)
+    if entry["type"] != "file":
+        raise errors.UsageError(f"{line.args[0]!r} is a {entry['type']}, and an object is a file")
+    ingest = new_ingest(services, {})
+    with running(session, ingest):
+        blocks = secure(services, ingest, cid)
+        renew(services, ingest)
+        ingest.keep()
+        kind = mimetypes.guess_type(key)[0]
+        shelves.put(bucket, key, {
+            "cid": str(cid), "size": entry["size"], "blocks": blocks, "replicas": services.config.cluster.replicas,
+            # As of an upload in parts, by which clients know that it is no MD5 of the content.
+            "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": kind} if kind else {},
+        })
+    session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": entry["size"]}))
+
+
+def snapshot(services: Services, session: Session, line: Line) -> None:
+    """SNAPSHOT: a bucket as it is at one moment, as a directory that is pinned under `BUCKET@DATE`."""
+    bucket = line.args[0].removeprefix(SCHEME).rstrip("/")
+    objects(services).bucket(bucket)
+    name = f"{bucket}@{time.strftime(DATE, time.gmtime())}"
+    session.title = name
+    services.pinning.check_room()
+    ingest = new_ingest(services, {})
+    with running(session, ingest), frozen_ledger(services) as reader:
+        tree = Tree(services, ingest, reader, bucket)
+        for row in tree.rows():
+            ingest.check()
+            tree.add(row)
+        root = tree.finish()
+        renew(services, ingest)
+        pin = new_pin(services, root._replace(size=tree.size), tree.blocks + ingest.blocks, {"name": name}, None)
+        make_pins(services, ingest, [pin], session.party.rights)
+    session.reply(wire.dump_json({"cid": str(root.cid), "name": name, "size": tree.size, "objects": tree.objects}))
+
+
+@contextlib.contextmanager
+def frozen_ledger(services: Services, may_lack_rows: bool = False) -> Iterator[LedgerReader]:
+    """The ledger as it is now, for as long as the block takes; others go on to write it. Raises Unready."""
+    keeping, beginnings = services.keeping, services.keeping.beginnings
+    with contextlib.closing(keeping.guarded(lambda: LedgerReader(keeping.path))) as reader, reader.frozen():
+        keeping.guarded(lambda: services.local.run(lambda: reader.level))  # the first read fixes the moment
+        if not may_lack_rows:
+            keeping.check_whole(beginnings)
+        yield reader
+
+
+class Tree:
+    """Objects, in the order of their keys, as files in folders."""
+
+    def __init__(self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str) -> None:
+        self.size = self.blocks = self.objects = 0
+        self._services = services
+        self._ingest = ingest
+        self._reader = reader
+        self._bucket = bucket
+        self._roots: list[Link] = []
+        self._open = [Folder(ingest, self._roots.append)]
+        self._path: list[str] = []
+        """Names of the folders that are open below the root."""
+
+    def rows(self) -> Iterator[Row]:
+        """All that is in the bucket."""
+        place = RowKey(OBJECT, self._bucket)
+        while page := self._services.local.run(self._reader.after, place, PAGE):
+            yield from page
+            place = page[-1].place
+
+    def add(self, row: Row) -> None:
+        """The next one. Raises Refused when its key cannot be a path."""
+        key, value = row.place.key, value_of(row)
+        *folders, name = key.split("/")
+        self._enter(key, folders)
+        if name:
+            self._check(key, name)
+            self._open[-1].expect(name.encode())(self._link(value))
+            self.blocks += value.get("blocks", 1)
+        elif value.get("size"):
+            raise errors.Refused(f"the key {key!r} ends with a slash, as a folder's, but has content")
+        self.size += value.get("size", 0)
+        self.objects += 1
+
+    def finish(self) -> Link:
+        """The root, when all of it is placed."""
+        self._leave(0)
+        self._open.pop().close()
+        self._ingest.join()
+        return self._roots[0]
+
+    def _enter(self, key: str, folders: list[str]) -> None:
+        """Be in that folder: what begins alike comes one after the other."""
+        same = 0
+        while same < min(len(folders), len(self._path)) and folders[same] == self._path[same]:
+            same += 1
+        self._leave(same)
+        for name in folders[same:]:
+            self._check(key, name)
+            self._path.append(name)
+            path = "/".join(self._path)
+            if self._services.local.run(self._reader.row, RowKey(OBJECT, self._bucket, path)):
+                raise errors.Refused(f"{path!r} is an object, and a folder for the key {key!r}: no path can be both")
+            self._open.append(Folder(self._ingest, self._open[-1].expect(name.encode())))
+
+    def _leave(self, depth: int) -> None:
+        while len(self._path) > depth:
+            self._path.pop()
+            self._open.pop().close()
+
+    @staticmethod
+    def _check(key: str, name: str) -> None:
+        try:
+            check_name(name.encode())
+        except errors.UsageError as error:
+            raise errors.Refused(f"the key {key!r} cannot be a path: {error}") from None
+
+    def _link(self, value: dict[str, Any]) -> Link:
+        cid, size = CID.parse(value["cid"]), value.get("size", 0)
+        if cid.is_leaf:
+            return Link(cid, size, size)
+        block = self._services.fetcher.branch(cid)
+        return Link(cid, size, len(block) + sum(tsize for _, tsize in dag.children(cid, block)))

@@ -1,0 +1,47 @@
+"""The faults that this node knows of and that make the cluster unhealthy, collected from its parts."""
+
+from __future__ import annotations
+
+from p2pfs import green
+from p2pfs.core.health import Problem, bounded
+from p2pfs.node.handlers.access_keys import unusable_keys
+from p2pfs.node.handlers.services import Services
+
+
+def own_problems(services: Services) -> list[Problem]:
+    """The worst first. Asks no other node."""
+    return bounded([
+        *services.ledger.problems(), *services.clock.problems(), *_of_catalog(services), *_of_keys(services),
+        *_of_workers(services.caller.name),
+    ])
+
+
+def lacks_records(services: Services) -> bool:
+    """Has the catalog lost records? False while the disk fails: that is reported anyway, and a read might hang."""
+    return not services.cluster.takes_nothing and services.pinning.run(services.pinning.catalog.lacks_records)
+
+
+def _of_catalog(services: Services) -> list[Problem]:
+    if not lacks_records(services):
+        return []
+    return [Problem("at-risk", (
+        f"the catalog of {services.caller.name} was damaged and may lack pins, so it collects no garbage; it recovers "
+        "from any member with a complete catalog. Otherwise put catalog.jsonl back from a backup, or create the file "
+        "`catalog.accept-loss` in its data directory to give those pins up; then restart it"
+    ))]
+
+
+def _of_keys(services: Services) -> list[Problem]:
+    if services.cluster.takes_nothing or not services.ledger.status().voters or not (keys := unusable_keys(services)):
+        return []
+    return [Problem("degraded", (
+        f"{services.caller.name} cannot decrypt the access keys {', '.join(keys[:5])}{' and more' * (len(keys) > 5)}: "
+        "put back the secret that they were made with, or replace them (`p2pfs-cli s3 key`)"
+    ))]
+
+
+def _of_workers(node: str) -> list[Problem]:
+    return [
+        Problem("degraded", f"worker {it.name} of {node} keeps failing ({it.error[:300]}); see the log of that node")
+        for it in green.failing_workers()
+    ]

@@ -1,0 +1,67 @@
+"""Handler of RAISE: pins that want fewer copies than they should want as many from now on (docs/PROTOCOL.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta.pins import MAX_REPLICAS, Pin
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta.catalog import BATCH
+from p2pfs.node.meta.resolve import resolve
+from p2pfs.node.transfer.progress import Work, reporting
+
+
+def raise_copies(services: Services, session: Session, line: Line) -> None:
+    """RAISE: new records for the pins; the audits of all nodes make the copies."""
+    ref, replicas = _options(services, session.body())
+    work, looked_at, raised = Work(), 0, 0
+    total = 1 if ref else services.pinning.run(services.pinning.catalog.counts).live
+
+    def progress() -> dict[str, Any]:
+        return {"phase": "raise", "done": looked_at, "total": total, "fetched_bytes": 0, "left_bytes": 0}
+
+    with reporting(session, progress, work.fail):
+        for page in _pins(services, ref):
+            work.check()
+            # One step above the old record: a removal that this node has not heard of yet stays in force.
+            records = [
+                pin._replace(replicas=replicas, stamp=pin.stamp + 1, origin=services.cluster.id)
+                for pin in page if pin.replicas < replicas
+            ]
+            if records:
+                services.pinning.publish(records, insists=False)
+                raised += len(records)
+            looked_at += len(page)
+    session.reply(wire.dump_json({"pins": raised, "replicas": replicas}))
+
+
+def _options(services: Services, body: bytes) -> tuple[str | None, int]:
+    given = wire.parse_json(body, dict)
+    ref, replicas = given.pop("ref", None), given.pop("replicas", services.config.cluster.replicas)
+    if given or not isinstance(ref, str | None) or type(replicas) is not int or not 1 <= replicas <= MAX_REPLICAS:
+        raise errors.UsageError(f"the options are ref, a text, and replicas, a number from 1 to {MAX_REPLICAS}")
+    return ref, replicas
+
+
+def _pins(services: Services, ref: str | None) -> Iterator[list[Pin]]:
+    """The pin that a REF names, or all of its root; without one, all that there are. Raises NotFound, UsageError."""
+    pinning = services.pinning
+    if ref is not None:
+        found = resolve(ref, pinning, services.fetcher, services.config.storage.gc_grace)
+        if found.path:
+            raise errors.UsageError(f"{ref!r} is inside a root; only a root has a number of copies")
+        pins = [found.pin] if found.pin else pinning.run(pinning.catalog.find_cid, found.cid)
+        if not pins:
+            raise errors.NotFound(f"{found.cid} is not pinned")
+        yield pins
+        return
+    # By age, and not page by page as they are changed: a raised one moves, but never past where we are.
+    after = None
+    while page := pinning.run(pinning.catalog.pins, after, BATCH):
+        yield page
+        after = page[-1]

@@ -1,0 +1,275 @@
+"""Handlers of the verbs for users, but for those that bring content (`storing.py`) and that look after the cluster."""
+
+from __future__ import annotations
+
+import importlib
+import math
+import os
+import socket
+import time
+from collections.abc import Iterable
+from stat import S_ISSOCK
+from typing import Any
+
+from p2pfs import errors, green, metrics
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.cid import RAW
+from p2pfs.core.meta.buckets import SCHEME, split_name, value_of
+from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.tree_size import content_size
+from p2pfs.core.protocol import block_batch, wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.partial_send import offer
+from p2pfs.net.server import Session
+from p2pfs.node.handlers import status as handlers_status
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.meta.objects import Objects
+from p2pfs.node.meta.resolve import Found, Resolver
+from p2pfs.node.transfer.progress import Work, reporting
+from p2pfs.node.transfer.reader import Transfer
+
+PART_S = 0.5
+"""How often a verb that works for long shows that it does."""
+LINES_BYTES = 64 * 1024
+
+
+def find(services: Services, line: Line) -> Found:
+    """The REF that is every such verb's first word."""
+    return names(services).find(line.args[0])
+
+
+def names(services: Services) -> Resolver:
+    """What REFs mean, for users."""
+    grace_s = services.config.storage.gc_grace
+    return Resolver(services.pinning, services.fetcher, services.levelling, objects(services), grace_s)
+
+
+def objects(services: Services) -> Objects:
+    """What is in buckets."""
+    return Objects(services.keeping, services.desk, services.clock.object_stamp_ms)
+
+
+def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
+    """JSON lines, gathered into parts: a part leaves when it is full or half a second old."""
+    gathered: list[bytes] = []
+    size, last = 0, time.monotonic()
+    for row in rows:
+        gathered.append(wire.dump_json(row) + b"\n")
+        size += len(gathered[-1])
+        if size >= LINES_BYTES or time.monotonic() - last >= PART_S:
+            session.part(b"".join(gathered))
+            gathered, size, last = [], 0, time.monotonic()
+            green.sleep(0)
+    if gathered:
+        session.part(b"".join(gathered))
+
+
+def read(services: Services, session: Session, line: Line) -> None:
+    """READ: a range of a file, block by block."""
+    found = find(services, line)
+    _, offset, length = line.args
+    size = services.reader.file_size(found.cid)
+    stop = size if length is None else min(size, offset + length)
+    sent = 0
+    for piece in services.reader.stream(found.cid, min(offset, size), stop, session.whose):
+        for start in range(0, len(piece), wire.MAX_PART):
+            session.part(piece[start : start + wire.MAX_PART])
+        sent += len(piece)
+    session.reply(wire.dump_json({"cid": str(found.cid), "size": size, "sent": sent}))
+
+
+def reads(services: Services, session: Session, line: Line) -> None:
+    """READS: small files of one block each, wherever they are; what `SmallReader.read` leaves out is not among them."""
+    cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
+    # The buffer is scratch for the disk, and counts what waits here for a slow reader.
+    with services.paced_buffers.of(session.whose).buffer() as scratch:
+        session.reply(block_batch.pack(services.small.read(cids, scratch)))
+
+
+def fetch(services: Services, session: Session, line: Line) -> None:
+    """FETCH: make the descriptor's file equal to the stored one."""
+    fd = session.take_descriptor()
+    transfer = Transfer()
+    try:
+        found = find(services, line)
+        with reporting(session, lambda: {"bytes": transfer.bytes, "size": transfer.size}, transfer.fail):
+            services.reader.fetch_into(found.cid, fd, transfer)
+    finally:
+        os.close(fd)
+    session.reply(wire.dump_json({"cid": str(found.cid), "size": transfer.size, "kept_bytes": transfer.kept_bytes}))
+
+
+def pour(services: Services, session: Session, line: Line) -> None:
+    """POUR: bytes of a file to the client of an HTTP door, as long as he takes them without a pause.
+
+    They need not pass through the door's process; what a slow client has not taken, the door asks for again. The answer
+    is `{sent, is_gone}`: `sent` is less than was asked for when the client was slow or went away.
+    """
+    _, offset, length = line.args
+    sent, is_gone, work = 0, False, Work()
+    # Closed before the answer: a door that then resets the connection has to be the last one who holds it.
+    with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client, \
+            reporting(session, lambda: {"bytes": sent, "size": length}, work.fail):
+        for piece in services.reader.stream(find(services, line).cid, offset, offset + length, session.whose):
+            work.check()
+            try:
+                taken = offer(client, piece)
+            except OSError:
+                is_gone = True
+                break
+            sent += taken
+            if taken < len(piece):
+                break
+    session.traffic.sent_bytes += sent
+    session.reply(wire.dump_json({"sent": sent, "is_gone": is_gone}))
+
+
+def resolve_ref(services: Services, session: Session, line: Line) -> None:
+    """RESOLVE: what a REF means now; no more is read than the way there. A small file comes with it."""
+    found = find(services, line)
+    if found.cid.codec == RAW:
+        with services.paced_buffers.of(session.whose).buffer() as view:
+            size = services.reader.block(found.cid, view)
+            if size <= wire.MAX_SMALL:
+                session.part(view[:size])
+        entry: dict[str, Any] = {"type": "file", "size": size}
+    else:
+        entry = services.reader.entry(found.cid)
+    if found.place is not None:
+        entry = {**entry, "is_object": True}
+    trail = [str(cid) for cid in found.trail]
+    session.reply(wire.dump_json({"cid": str(found.cid), **entry, "trail": trail}))
+
+
+def block(services: Services, session: Session, line: Line) -> None:
+    """BLOCK: a block, verified, wherever it is."""
+    with services.paced_buffers.of(session.whose).buffer() as view:
+        length = services.reader.block(line.args[0], view)
+        with view[:length] as data:
+            session.reply(data)
+
+
+def list_entries(services: Services, session: Session, line: Line) -> None:
+    """LIST: the entries of a directory, the objects of a bucket whose keys begin so, or, of `s3://`, all buckets."""
+    send_rows(session, _entries(services, line))
+    session.reply()
+
+
+def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
+    ref, shelves = line.args[0], objects(services)
+    if ref == SCHEME:
+        return shelves.buckets()
+    if ref.startswith(SCHEME):
+        try:
+            shelves.bucket(split_name(ref)[0])
+        except (errors.NotFound, errors.Unready) as error:
+            return services.reader.entries(names(services).pin_without_bucket(ref, error).cid)
+    else:
+        try:
+            return services.reader.entries(find(services, line).cid)
+        except errors.NotFound:
+            if not shelves.has_bucket(split_name(ref)[0]):
+                raise
+    return map(_object_row, shelves.listed(*split_name(ref)))
+
+
+def _object_row(row: Row) -> dict[str, Any]:
+    value = value_of(row)
+    return {"name": row.place.key, "cid": value["cid"], "type": "file", "size": value.get("size", 0)}
+
+
+def pin_row(pin: Pin) -> dict[str, Any]:
+    """A pin as users see it."""
+    return {
+        "cid": str(pin.cid), "name": pin.name, "size": pin.size, "sha256": pin.sha256, "replicas": pin.replicas,
+        "blocks": pin.blocks, "created": pin.created,
+        **({} if pin.expires is None else {"expires": pin.expires / 1000}),
+    }
+
+
+def pins(services: Services, session: Session, line: Line) -> None:
+    """PINS: what is pinned, newest first."""
+    def rows() -> Iterable[dict[str, Any]]:
+        after = None
+        while page := services.pinning.run(services.pinning.catalog.pins, after, 1000):
+            yield from map(pin_row, page)
+            after = page[-1]
+
+    send_rows(session, rows())
+    session.reply()
+
+
+def stat(services: Services, session: Session, line: Line) -> None:
+    """STAT: figures of a root or of something inside it."""
+    found = find(services, line)
+    reader = services.reader
+    entry = reader.entry(found.cid)
+    blocks, total = reader.figures(found.cid)
+    named = services.pinning.run(services.pinning.catalog.find_cid, found.cid)
+    row: dict[str, Any] = {
+        "cid": str(found.cid), **entry, "blocks": blocks, "bytes": total, "entries": None, "target": None,
+        "sha256": None, "pins": [], "total_size": entry["size"], "created": None,
+        "expires": max((pin.expires or math.inf for pin in named), default=math.inf) / 1000,
+    }
+    if entry["type"] == "directory":
+        row["entries"] = sum(1 for _ in dag.entries(services.fetcher.branch, found.cid))
+        row["total_size"] = named[0].size if named else content_size(services.fetcher.branch, found.cid)
+    if entry["type"] == "symlink":
+        target = dag.symlink_target(found.cid, services.fetcher.branch(found.cid))
+        row["target"] = target.decode("utf-8", "surrogateescape")
+    if math.isinf(row["expires"]):
+        row["expires"] = None
+    for pin in named:
+        row["created"] = row["created"] or pin.created
+        row["pins"].append(pin.name)
+        row["sha256"] = row["sha256"] or pin.sha256
+    if found.place is not None:
+        row["pins"].append(f"{SCHEME}{found.place.bucket}/{found.place.key}")
+    session.reply(wire.dump_json(row))
+
+
+def export(services: Services, session: Session, line: Line) -> None:
+    """EXPORT: a CAR, in parts."""
+    found = find(services, line)
+    gathered: list[bytes] = []
+    blocks = -1
+    for piece in services.reader.export(found.cid, session.whose):
+        # A header or a frame's prefix travels with the block that follows it.
+        if isinstance(piece, bytes):
+            gathered.append(piece)
+            blocks += 1
+            continue
+        for start in range(0, max(1, len(piece)), wire.MAX_PART - 256):
+            session.part(b"".join(gathered), piece[start : start + wire.MAX_PART - 256])
+            gathered = []
+    if gathered:
+        session.part(b"".join(gathered))
+    session.reply(wire.dump_json({"cid": str(found.cid), "blocks": max(blocks, 0)}))
+
+
+def explain(services: Services, session: Session, line: Line) -> None:
+    """EXPLAIN: each block, where it should be and where it is."""
+    found = find(services, line)
+    summary = handlers_status.Summary(services, found.cid)
+    send_rows(session, summary.rows())
+    session.reply(wire.dump_json(summary.result()))
+
+
+def peers(services: Services, session: Session, line: Line) -> None:
+    """PEERS: every member."""
+    send_rows(session, handlers_status.peer_rows(services))
+    session.reply()
+
+
+def status(services: Services, session: Session, line: Line) -> None:
+    """STATUS: health of node and cluster."""
+    session.reply(wire.dump_json(handlers_status.status(services)))
+
+
+def metrics_text(services: Services, session: Session, line: Line) -> None:
+    """METRICS: Prometheus text, gauges brought up to date."""
+    handlers_status.refresh_gauges(services)
+    handlers_status.refresh_limits(services)
+    services.local.run(importlib.import_module, "prometheus_client")  # at first it takes longer than others may wait
+    session.reply(metrics.render())

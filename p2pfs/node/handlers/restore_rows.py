@@ -1,0 +1,187 @@
+"""Writes rows from a backup, or conflicts, to the ledger as `core.meta.restore` plans, once their blocks are replicated."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from p2pfs import errors
+from p2pfs.core.meta import conflicts, restore
+from p2pfs.core.meta.ledger import ABSENT, FULL, Change, Row, RowKey
+from p2pfs.core.meta.restore import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, Plan, RestoreTarget
+from p2pfs.core.protocol import wire
+from p2pfs.net.session import Session
+from p2pfs.node.handlers import access_keys
+from p2pfs.node.handlers.commit import renew, secure_all
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store import new_ingest, running
+from p2pfs.node.meta.proposer import check_quota
+from p2pfs.node.transfer.ingest import Ingest
+
+log = logging.getLogger(__name__)
+
+ATTEMPTS = 8
+"""For one row, while clients write the same key."""
+SUBMIT_BYTES = 128 * 1024
+
+
+@dataclass
+class Item:
+    """A row on its way into the ledger."""
+
+    row: Row
+    conflict: Row | None = None
+    """Where it comes from; removed by the transaction that writes it."""
+    outcome: str = ""
+    """Empty while it is pending."""
+    reason: str = ""
+    displaced: int = 0
+    """Rows that became conflicts to make room for it."""
+    attempts: int = 0
+
+    @property
+    def removed_seq(self) -> int | None:
+        """Not None if it is the removal of a row."""
+        return None if self.conflict is None else conflicts.removed_seq(self.conflict)
+
+    def result(self) -> dict[str, str | int]:
+        """For the client."""
+        return {
+            **restore.describe(self.row), "outcome": self.outcome, "reason": self.reason, "displaced": self.displaced,
+        }
+
+
+class Restorer:
+    """One import or restore."""
+
+    def __init__(self, services: Services, session: Session, policy: MergePolicy, history: str) -> None:
+        """`history`: what is displaced becomes a conflict of this history."""
+        self._services = services
+        self._session = session
+        self._policy = policy
+        self._history = history
+
+    def apply(self, items: list[Item], is_partial: bool = True) -> None:
+        """Give each item its outcome; those of one key in their order. Raises TooFewNodes, NoSpace, Unready.
+
+        Without `is_partial`, the versions behind one whose blocks are missing count as missing, too: the caller will
+        send the blocks, and until then an older version must not become the current one.
+        """
+        for item in items:
+            self._prepare(item)
+        ingest = new_ingest(self._services, {})
+        with running(self._session, ingest):
+            for is_in_bucket in (False, True):
+                stage = [it for it in items if not it.outcome and bool(it.row.place.bucket) is is_in_bucket]
+                self._services.desk.sync()
+                for item, plan in zip(stage, self._plans(stage), strict=True):
+                    if plan.outcome in NOT_APPLIED:
+                        item.outcome, item.reason = plan.outcome, plan.reason
+                self._secure(ingest, [it for it in stage if not it.outcome], is_partial)
+                while pending := _first_of_each_key(stage):
+                    ingest.check()
+                    self._write(pending)
+
+    def _prepare(self, item: Item) -> None:
+        try:
+            if item.removed_seq is None:
+                restore.check(item.row)
+                if item.row.place.kind == restore.KEY:
+                    item.row = access_keys.reencrypted(self._services, item.row)
+        except (errors.Malformed, errors.Refused) as error:
+            item.outcome, item.reason = SKIPPED, str(error)
+
+    def _secure(self, ingest: Ingest, items: list[Item], is_partial: bool) -> None:
+        roots = [restore.content_of(item.row) for item in items]
+        if not any(roots):
+            return
+        incomplete = secure_all(self._services, ingest, [root for root in dict.fromkeys(roots) if root])
+        renew(self._services, ingest)
+        ingest.keep()
+        waiting: set[tuple[str, str]] = set()
+        for item, root in zip(items, roots, strict=True):
+            if root in incomplete:
+                item.outcome, item.reason = MISSING, incomplete[root]
+                waiting.add(item.row.place[1:3])
+            elif not is_partial and item.row.place[1:3] in waiting:
+                item.outcome, item.reason = MISSING, "a newer version lacks blocks"
+
+    def _plans(self, items: list[Item]) -> list[Plan]:
+        def plan(table: RestoreTarget, item: Item) -> Plan:
+            if item.conflict is not None and table.row(item.conflict.place) != item.conflict:
+                return Plan(SKIPPED, "somebody else has settled this conflict")
+            if item.conflict is not None and (seq := item.removed_seq) is not None:
+                return restore.plan_removal(table, item.conflict, seq)
+            return restore.plan_write(table, item.row, self._policy)
+
+        return self._services.keeping.read(lambda reader: [plan(reader, item) for item in items])
+
+    def _write(self, items: list[Item]) -> None:
+        """One attempt for each; they are of different keys."""
+        planned: list[tuple[Item, Plan, Change]] = []
+        for item, plan in zip(items, self._plans(items), strict=True):
+            change = self._change(item, plan)
+            if plan.outcome in NOT_APPLIED or not change.rows:
+                item.outcome, item.reason = plan.outcome, plan.reason
+            else:
+                planned.append((item, plan, change))
+        outcomes = submit(self._services, [change for _, _, change in planned])
+        for (item, plan, _), outcome in zip(planned, outcomes, strict=True):
+            item.attempts += 1
+            if not isinstance(outcome, RowKey):
+                item.outcome, item.reason, item.displaced = plan.outcome, plan.reason, len(self._preserved(item, plan))
+                if plan.displaced:
+                    log.info("%s %s", plan.outcome, restore.describe(item.row)["name"])
+            elif outcome.kind == FULL:
+                item.outcome, item.reason = SKIPPED, "the bucket's quota is reached; see p2pfs-cli s3 quota"
+            elif item.attempts == ATTEMPTS:
+                item.outcome, item.reason = SKIPPED, "others write it at the same time; run the command again"
+        if planned:
+            self._services.desk.sync()
+
+    def _change(self, item: Item, plan: Plan) -> Change:
+        rows, seen = list(plan.change.rows), list(plan.change.seen)
+        if item.conflict is not None:
+            rows.append((item.conflict.place, None))
+            seen.append((item.conflict.place, item.conflict.seq))
+        for row in self._preserved(item, plan):
+            place = conflicts.place_of(self._history, row.place)
+            rows.append((place, row.value))
+            seen.append((place, ABSENT))
+        return Change(tuple(rows), tuple(seen), plan.change.empty)
+
+    @staticmethod
+    def _preserved(item: Item, plan: Plan) -> tuple[Row, ...]:
+        """An import that replaces an older object repeats an overwrite that a client made; all else is kept."""
+        return plan.displaced if item.conflict is not None or plan.is_forced else ()
+
+
+def submit(services: Services, changes: list[Change]) -> Iterator[int | RowKey]:
+    """The outcomes of any number of changes. Raises NoSpace if the leader's disk is full."""
+    for batch in _messages(changes):
+        for outcome in services.desk.submit(batch):
+            if outcome == RowKey(FULL):  # with a bucket it is a quota, which concerns that change alone
+                check_quota(outcome)
+            yield outcome
+
+
+def _messages(changes: list[Change]) -> Iterator[list[Change]]:
+    batch: list[Change] = []
+    size = 0
+    for change in changes:
+        batch.append(change)
+        size += len(wire.dump_json(change.to_wire()))
+        if size >= SUBMIT_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+def _first_of_each_key(items: list[Item]) -> list[Item]:
+    first: dict[tuple[str, str], Item] = {}
+    for item in items:
+        if not item.outcome:
+            first.setdefault(item.row.place[1:3], item)
+    return list(first.values())

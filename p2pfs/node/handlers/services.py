@@ -1,0 +1,79 @@
+"""What the handlers of verbs work with: the parts of a node, put together by `node.py`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from p2pfs.config import Config
+from p2pfs.net.session import Session
+from p2pfs.node.gateway_process import GatewayProcesses
+from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.gossip import Gossip
+from p2pfs.node.members.handshake import Caller
+from p2pfs.node.members.identity import Identity
+from p2pfs.node.members.invitations import Invitations
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.catalog import ReplicatedCatalog
+from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.node.meta.proposer import Proposer
+from p2pfs.node.meta.raft_cluster import RaftCluster
+from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.node.meta.replicated_ledger import ReplicatedLedger
+from p2pfs.node.repair.audit import Audit
+from p2pfs.node.repair.scrub import Scrub
+from p2pfs.node.repair.traffic import TrafficLog
+from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.reader import Reader
+from p2pfs.node.transfer.replicate import Replicator
+from p2pfs.node.transfer.small_reads import SmallReader
+
+
+class Running(NamedTuple):
+    """A store or get that runs."""
+
+    kind: str
+    ref: str
+    """What is got; empty for what comes in."""
+    since: float
+    """Wall clock in seconds."""
+
+
+@dataclass
+class Services:
+    """One of each; `config` is replaced on SIGHUP."""
+
+    config: Config
+    caller: Caller
+    identity: Identity
+    started: float
+    local: LocalStore
+    own_buffers: BufferPool
+    """For what this node began itself: stores, gets."""
+    serve_buffers: BufferPool
+    """For answering members; never held while waiting for a peer."""
+    paced_buffers: BufferPool
+    """For streams whose pace a client sets."""
+    cluster: Cluster
+    gossip: Gossip
+    clock: ClusterClock
+    pinning: ReplicatedCatalog
+    levelling: AntiEntropy
+    ledger: ReplicatedLedger
+    keeping: RaftNode
+    circle: RaftCluster
+    desk: Proposer
+    fetcher: Fetcher
+    placer: Replicator
+    reader: Reader
+    small: SmallReader
+    audit: Audit
+    scrub: Scrub
+    traffic: TrafficLog
+    invitations: Invitations
+    doors: GatewayProcesses
+    s3_door: GatewayProcesses
+    running: dict[Session, Running] = field(default_factory=dict)
+    """The stores and gets of this moment, for TRANSFERS."""

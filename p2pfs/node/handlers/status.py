@@ -1,0 +1,249 @@
+"""What this node tells about itself and the cluster: EXPLAIN, PEERS, STATUS, and the gauges of METRICS."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Iterator
+from typing import Any
+
+from p2pfs import metrics
+from p2pfs.core.health import VERDICTS, Figures
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.dag import Visit
+from p2pfs.core.node_shortage import Shortage, find_shortage
+from p2pfs.node.handlers.health import ask_checkups, overview
+from p2pfs.node.handlers.problems import own_problems
+from p2pfs.node.handlers.services import Services
+from p2pfs.store.meta.catalog import Counts
+from p2pfs.units import format_size
+from p2pfs.version import VERSION
+
+EXPLAIN_AT_ONCE = 512
+LOW_SHARE = 0.1
+"""A node with less than this part of its room left is nearly full."""
+
+
+class Summary:
+    """EXPLAIN of one root: rows first, then what they add up to."""
+
+    def __init__(self, services: Services, root: CID) -> None:
+        self._services = services
+        self._root = root
+        self._blocks = 0
+        self._bytes = 0
+        self._fewest: int | None = None
+        self._below = 0
+        self._lost = 0
+        self._silent: set[str] = set()
+        cluster = services.cluster
+        pins = services.pinning.run(services.pinning.catalog.find_cid, root)
+        self._replicas = max((pin.replicas for pin in pins), default=services.config.cluster.replicas)
+        # Dead members count until they are forgotten, as in the audit's figures.
+        self._wanted = max(1, min(self._replicas, sum(not member.drains for member in cluster.members())))
+
+    def rows(self) -> Iterator[dict[str, Any]]:
+        """One row a distinct block, depth first."""
+        batch: list[Visit] = []
+        for visit in self._services.reader.walk(self._root):
+            batch.append(visit)
+            if len(batch) == EXPLAIN_AT_ONCE:
+                yield from self._batch(batch)
+                batch = []
+        if batch:
+            yield from self._batch(batch)
+
+    def _batch(self, visits: list[Visit]) -> Iterator[dict[str, Any]]:
+        cluster = self._services.cluster
+        found, silent = self._services.fetcher.holders([visit.cid for visit in visits])
+        self._silent.update(silent)
+        for visit, holders in zip(visits, found, strict=True):
+            owners = cluster.order(visit.cid.shard)[: self._wanted]
+            missing = max(0, self._wanted - len(holders))
+            self._blocks += 1
+            self._bytes += visit.size
+            self._fewest = len(holders) if self._fewest is None else min(self._fewest, len(holders))
+            self._below += missing > 0
+            self._lost += not holders
+            yield {
+                "cid": str(visit.cid), "kind": "branch" if visit.is_branch else "leaf", "bytes": visit.size,
+                "owners": [cluster.name_of(id) for id in owners],
+                "holders": sorted(cluster.name_of(id) for id in holders), "missing": missing,
+            }
+
+    def result(self) -> dict[str, Any]:
+        """What the rows add up to."""
+        cluster = self._services.cluster
+        away = [member.name for member in cluster.absent()] + [cluster.name_of(id) for id in self._silent]
+        return {
+            "cid": str(self._root), "blocks": self._blocks, "bytes": self._bytes, "wanted": self._wanted,
+            "fewest": self._fewest or 0, "below_wanted": self._below, "lost": self._lost,
+            "asked": cluster.size - len(away), "unreachable": sorted(away), "advice": self._advice(away),
+        }
+
+    def _advice(self, away: list[str]) -> str:
+        if not self._below:
+            return f"every block has the {self._wanted} copies wanted"
+        who = f"bring back {', '.join(sorted(away))}, or " if away else ""
+        if self._lost:
+            return f"some blocks are on no member that answered; {who}store the file again"
+        if shortage := find_shortage(self._services.cluster.members(), self._silent, self._replicas):
+            return shortage.text
+        return (
+            f"some blocks have fewer than the {self._wanted} copies wanted; {who}wait: the audit makes them again "
+            "(`p2pfs-cli status` says when)"
+        )
+
+
+def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
+    """One row a member, by name."""
+    cluster = services.cluster
+    since = time.time() - time.monotonic()
+    for member, _, seen, rtt_s, _ in sorted(cluster.membership.known(), key=lambda known: known.member.name):
+        is_self = member.id == cluster.id
+        peer = cluster.peers.known(member.id)
+        yield {
+            "name": member.name, "id": member.id, "address": ",".join(member.addresses), "state": member.shown_state,
+            "self": is_self, "zone": member.zone, "capacity": member.capacity,
+            "used": services.local.usage().bytes if is_self else member.used_bytes,
+            "free": services.local.run(services.local.store.free_bytes) if is_self else member.free_bytes,
+            "incarnation": member.incarnation, "version": member.version,
+            "last_seen": round(time.time(), 3) if is_self else None if seen is None else round(since + seen, 3),
+            "rtt_ms": None if rtt_s is None else round(1000 * rtt_s, 3),
+            "clock_ahead_s": round(peer.clock_ahead_s, 3) if peer else 0.0,
+            "error": member.fault or (peer.trouble if peer else ""),
+        }
+
+
+def status(services: Services) -> dict[str, Any]:
+    """Health of node and cluster as this node sees it; docs/MONITORING.md explains each field."""
+    cluster, config = services.cluster, services.config
+    members = cluster.members()
+    usage = services.local.usage()
+    free = services.local.run(services.local.store.free_bytes)
+    counts = services.pinning.run(services.pinning.catalog.counts)
+    found = overview(services)
+    ledger = found.ledger and found.ledger._asdict() | {"nodes": [node._asdict() for node in found.ledger.nodes]}
+    return {
+        "verdict": found.health.verdict, "reasons": [*found.health.reasons, *_remarks(services, free, counts)],
+        "problems": [it._asdict() for it in found.problems], "ledger": ledger,
+        "shortage": found.shortage.text if found.shortage else "",
+        "left_bytes": found.health.left_bytes, "time_to_go_s": found.health.time_to_go_s,
+        "health": found.figures.to_wire(), "lost_pins": [lost._asdict() for lost in found.lost],
+        "node": services.caller.name, "id": cluster.id, "version": VERSION,
+        "address": ",".join(cluster.membership.me.addresses),
+        "uptime_s": round(time.time() - services.started, 1), "is_draining": cluster.membership.me.drains,
+        "members": {state: sum(m.state == state for m in members) for state in sorted({m.state for m in members})},
+        "replicas": config.cluster.replicas, "replicas_possible": _possible(services, found.shortage),
+        "write_quorum": cluster.quorum(config.cluster.write_quorum),
+        "scarce_pins": services.audit.scarce_pins, "pins": counts.live, "tombstones": counts.removed,
+        "blocks": usage.blocks, "stored_bytes": usage.bytes, "is_counted": usage.is_exact, "free_bytes": free,
+        "quarantined": services.local.run(services.local.store.quarantined),
+        "audit": services.audit.state(), "scrub": services.scrub.progress(),
+        "buffers_in_use": sum(
+            pool.in_use for pool in (services.own_buffers, services.serve_buffers, services.paced_buffers)
+        ),
+        "memory_bytes": _resident_bytes(),
+    }
+
+
+def _possible(services: Services, shortage: Shortage | None) -> int:
+    return shortage.available if shortage else services.cluster.limited(services.config.cluster.replicas)
+
+
+def _remarks(services: Services, free: int, counts: Counts) -> list[str]:
+    """What will become a trouble, and is none for the data yet."""
+    remarks = []
+    for member in services.cluster.members():
+        is_self = member.id == services.cluster.id
+        left, used = (free, services.local.usage().bytes) if is_self else (member.free_bytes, member.used_bytes)
+        if member.is_reachable and (left or used) and left < LOW_SHARE * (left + used):
+            remarks.append(
+                f"{member.name} is nearly full: {format_size(left)} are left; add a node, remove something, or raise "
+                "its limits"
+            )
+    if services.cluster.absent() and not services.cluster.live_peers():
+        remarks.append(
+            "no other member answers where it was last; if their addresses have changed, name a new one of each in "
+            "[cluster] seeds of this node, and reload it"
+        )
+    most = services.config.storage.max_pins
+    if sum(counts) > (1 - LOW_SHARE) * most:
+        remarks.append(
+            f"the catalog is nearly full: {sum(counts)} of {most} records; remove something, or raise [storage] "
+            "max_pins"
+        )
+    held_up = services.audit.report.held_up
+    if held_up and services.audit.report.waiting.blocks:
+        remarks.append(f"nothing is collected on {services.caller.name}: {held_up}")
+    return remarks
+
+
+def _resident_bytes() -> int:
+    with open("/proc/self/statm", encoding="ascii") as statm:
+        return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+
+
+def refresh_audit_gauges(figures: Figures) -> None:
+    """What the audit has found by now."""
+    # Not at the end of a comparison of all: repair goes on after it, and the next one may be an hour away.
+    metrics.LEFT_BYTES.set(figures.missing_bytes)
+    metrics.LIVE_BLOCKS.set(figures.live_blocks)
+    metrics.BELOW_BLOCKS.set(figures.below_blocks)
+    metrics.SINGLE_BLOCKS.set(figures.single_blocks)
+    metrics.SILENT_BLOCKS.set(figures.silent_blocks)
+    metrics.LOST_BLOCKS.set(figures.lost_blocks)
+
+
+def refresh_gauges(services: Services) -> None:
+    """Bring up to date what is not counted as it happens."""
+    refresh_audit_gauges(services.audit.figures)
+    oldest_s = services.scrub.oldest_s()
+    metrics.SCRUB_OLDEST.set(math.inf if oldest_s is None else oldest_s)
+    members, me = services.cluster.members(), services.cluster.membership.me
+    metrics.FAILED_DISKS.set(sum(bool(row.fault) and row.is_reachable for row in members))
+    metrics.CLOCK_APART.set(max((abs(peer.clock_ahead_s) for peer in services.cluster.live_peers()), default=0.0))
+    usage = services.local.usage()
+    metrics.STORED_BLOCKS.set(usage.blocks)
+    metrics.STORED_BYTES.set(usage.bytes)
+    metrics.DISK_FAILS.set(bool(me.fault))
+    metrics.KEEPERS_LACK.set(bool(services.circle.trouble))
+    suspects = {member.id for member in members if member.state == "suspect"}
+    metrics.REPLICAS_POSSIBLE.set(
+        _possible(services, find_shortage(members, suspects, services.config.cluster.replicas))
+    )
+    _refresh_raft(services)
+    problems = own_problems(services)
+    for verdict in VERDICTS[1:]:
+        metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))
+    if not me.fault:  # or the one answer that says so would wait for that disk
+        metrics.FREE_BYTES.set(services.local.run(services.local.store.free_bytes))
+        metrics.QUARANTINED.set(services.local.run(services.local.store.quarantined))
+
+
+def _refresh_raft(services: Services) -> None:
+    cluster, raft = services.cluster, services.ledger.status()
+    leaders = [peer for peer in cluster.live_peers() if peer.member.id == raft.leader]
+    metrics.RAFT_TERM.set(raft.term)
+    metrics.RAFT_VOTERS.set(len(raft.voters))
+    metrics.RAFT_IS_VOTER.set(raft.can_vote)
+    metrics.RAFT_IS_LEADER.set(raft.leader == cluster.id)
+    metrics.RAFT_APPLIED.set(raft.applied)
+    if not raft.voters or raft.leader == cluster.id:
+        metrics.RAFT_LAG.set(0)
+        return
+    told = [found.ledger.raft for found in ask_checkups(leaders).values() if found.ledger.raft]
+    metrics.RAFT_LAG.set(max(0, told[0].applied - services.ledger.status().applied) if told else math.nan)
+
+
+def refresh_limits(services: Services) -> None:
+    """What the figures are to be compared with: alert rules need no copy of each node's configuration."""
+    config = services.config
+    metrics.AUDIT_INTERVAL.set(config.repair.audit_interval)
+    metrics.SCRUB_PERIOD.set(config.storage.scrub_period)
+    metrics.REPLICAS_WANTED.set(config.cluster.replicas)
+    metrics.MAX_PINS.set(config.storage.max_pins)
+    metrics.MAX_CONNECTIONS.set(config.node.max_connections)
+    for of, end in services.identity.ends.items():
+        metrics.CERTIFICATE_END.labels(of).set(end)

@@ -1,0 +1,138 @@
+"""Handler of STORE: a request that streams in, progress out, a receipt at the end."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.core.ipld.balanced import Link
+from p2pfs.core.ipld.profile import profile
+from p2pfs.core.meta.pins import Pin, check_name
+from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers import store_expiry
+from p2pfs.node.handlers.commit import make_pins, renew
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.handlers.store_records import Tree
+from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.leases import interval_s
+from p2pfs.node.transfer.progress import reporting
+
+MAX_REPLICAS = 64
+CLOCKS_DIFFER_S = 60
+OPTIONS: dict[str, type] = {
+    "name": str, "replicas": int, "chunker": str, "hash": str, "dry_run": bool, "role": str,
+    "pinned": bool, "sha256": bool,
+}
+"""`role`: for whom it is, where an HTTP door asks for somebody who has fewer rights than it.
+
+`pinned`: false for content that a bucket is going to keep. `sha256`: false where nobody needs the file's own.
+"""
+
+
+def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -> dict[str, Any]:
+    """The JSON options of IMPORT, and with `more` of STORE; null counts as absent. Raises UsageError, ProtocolError."""
+    known = {**OPTIONS, **more}
+    options = {key: value for key, value in wire.parse_json(body, dict).items() if value is not None}
+    for key, value in options.items():
+        if known.get(key) is float and type(value) is int:
+            continue
+        if key not in known or type(value) is not known[key]:
+            raise errors.UsageError(f"option {key!r} = {value!r}: known are {', '.join(known)}")
+    try:
+        check_name(options.get("name", ""))
+    except errors.ProtocolError as error:
+        raise errors.UsageError(str(error)) from None
+    if not 1 <= options.get("replicas", 1) <= MAX_REPLICAS:
+        raise errors.UsageError(f"replicas = {options['replicas']}: give a number from 1 to {MAX_REPLICAS}")
+    if options.get("role", "admin") not in ROLES:
+        raise errors.UsageError(f"{options['role'][:40]!r} is no role; there are: {', '.join(ROLES)}")
+    return options
+
+
+def rights_of(session: Session, options: dict[str, Any]) -> Right:
+    """What those may for whom it is."""
+    return session.party.rights & ROLES[options.get("role", "admin")]
+
+
+def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
+    """An ingest with the wanted durability, limited by the number of members."""
+    config, cluster = services.config, services.cluster
+    copies: int = options.get("replicas", config.cluster.replicas)
+
+    def quorum() -> int:
+        return min(copies, cluster.quorum(services.config.cluster.write_quorum))
+
+    return Ingest(
+        services.local, services.placer, services.own_buffers,
+        profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
+        cluster.limited(copies), quorum, options.get("dry_run", False),
+        lambda: interval_s(services.config.storage.gc_grace),
+        None if options.get("pinned", True) else services.placer.of_buckets,
+    )
+
+
+@contextlib.contextmanager
+def running(session: Session, ingest: Ingest) -> Iterator[None]:
+    """Send progress while the body runs; a client that went away ends it. Want of room takes back what was written."""
+    with reporting(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail):
+        try:
+            ingest.local.await_count()  # before it holds buffers, for which those who read wait
+            yield
+            ingest.join()
+        except errors.NoSpace:
+            ingest.take_back()
+            raise
+        finally:
+            ingest.close()
+
+
+def store(services: Services, session: Session, line: Line) -> None:
+    """STORE: build and place the tree, then pin its root."""
+    options = read_options(session.body(), store_expiry.OPTIONS)
+    store_expiry.check(services, rights_of(session, options), options)
+    session.title = options.get("name", "")
+    services.pinning.check_room()
+    ingest = new_ingest(services, options)
+    with running(session, ingest):
+        paced = services.paced_buffers.of(session.whose)
+        link, sha256 = Tree(session, ingest, paced, options.get("sha256", True)).read()
+        ingest.join()
+        renew(services, ingest)
+        # A directory is as big as the files in it.
+        link = link._replace(size=ingest.bytes)
+        receipt = {
+            "cid": str(link.cid), "name": options.get("name", ""), "size": link.size, "sha256": sha256,
+            "blocks": ingest.blocks, "new_blocks": ingest.new_blocks, "new_bytes": ingest.new_bytes,
+            "replicas": ingest.fewest_copies, "nodes": [],
+        } | ({"left_out": ingest.left_out} if ingest.left_out else {})
+        if not options.get("pinned", True):
+            ingest.keep()
+        elif not options.get("dry_run"):
+            pin = new_pin(services, link, ingest.blocks, options, sha256)
+            make_pins(services, ingest, [pin], rights_of(session, options))
+            if "keep" in options:
+                store_expiry.keep(services, pin.name, options["keep"])
+            receipt["nodes"] = sorted(services.cluster.name_of(id) for id in ingest.nodes)
+    session.reply(wire.dump_json(receipt))
+
+
+def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:
+    """The record for a root; it gets its stamp when it is made."""
+    return Pin(
+        cid=link.cid, name=options.get("name", ""), size=link.size, sha256=sha256,
+        replicas=options.get("replicas", services.config.cluster.replicas), blocks=blocks,
+        created=_created(services, options.get("name", "")), stamp=0, origin=services.cluster.id, removed=False,
+        expires=services.pinning.time_ms() + int(1000 * options["expires_s"]) if "expires_s" in options else None,
+    )
+
+
+def _created(services: Services, name: str) -> int:
+    """Now; but later than the version before, which may be of the same second, or of a clock that is ahead a little."""
+    now, last = services.clock.stamp_ms() // 1000, services.pinning.run(services.pinning.catalog.find_name, name)
+    return now if last is None or last.created >= now + CLOCKS_DIFFER_S else max(now, last.created + 1)

@@ -1,0 +1,67 @@
+"""What STORE can be told about the life of what it stores, and of the versions before it."""
+
+from __future__ import annotations
+
+import contextlib
+from itertools import islice
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.auth.rights import Right, refusal
+from p2pfs.node.handlers.services import Services
+from p2pfs.node.members.peer import Peer
+from p2pfs.node.meta import versions
+
+OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
+"""`keep`: so many versions of the name stay, this one among them.
+
+`expires_s`: in so many seconds the pin is removed by itself.
+"""
+MAX_EXPIRES_S = 100 * 366 * 24 * 3600
+ASK_S = 2.0
+
+
+def check(services: Services, may: Right, options: dict[str, Any]) -> None:
+    """Before anything is sent. Raises UsageError, Forbidden for who may not remove, Refused beside older members."""
+    count, expires_s = options.get("keep"), options.get("expires_s")
+    if count is None and expires_s is None:
+        return
+    if not options.get("pinned", True):
+        raise errors.UsageError("objects are kept and expire as the rules of their bucket say")
+    if count is not None:
+        if count < 1 or not options.get("name"):
+            raise errors.UsageError(f"keep = {count}: give a number from 1 on, and a name that has versions")
+        if refused := refusal(Right.ADMINISTER, may):
+            raise errors.Forbidden(f"STORE with keep removes older versions and {refused}")
+    if expires_s is not None:
+        if not 0 < expires_s <= MAX_EXPIRES_S:
+            raise errors.UsageError(f"expires_s = {expires_s}: give seconds, for 100 years at most")
+        if older := _older_members(services):
+            raise errors.Refused(f"{older} would keep it for good, being of an older version; update it first")
+
+
+def _older_members(services: Services) -> str:
+    """Names of members that answer and do not know the verb ROOM: it came together with pins that expire."""
+    found: list[str] = []
+
+    def ask(peer: Peer) -> None:
+        with contextlib.suppress(errors.P2pfsError):
+            try:
+                peer.call("probe", lambda it: it.request("ROOM", "node", first_byte_s=ASK_S), ASK_S)
+            except errors.UnknownVerb:
+                found.append(peer.member.name)
+
+    group = green.Group("ask-version")
+    try:
+        for peer in services.cluster.live_peers():
+            group.spawn(f"version-{peer.member.name}", ask, peer)
+        group.join(ASK_S)
+    finally:
+        group.close()
+    return ", ".join(sorted(found))
+
+
+def keep(services: Services, name: str, count: int) -> None:
+    """Remove all but the newest versions of a name."""
+    older = islice(versions.live(services.pinning, name), count, None)
+    versions.bury(services.pinning, list(older), services.cluster.id)

@@ -1,0 +1,189 @@
+"""What a client sends in a STORE: files, directories and links as records."""
+
+from __future__ import annotations
+
+import io
+import os
+from collections.abc import Callable
+
+from p2pfs import errors
+from p2pfs.core.ipld.balanced import Link
+from p2pfs.core.ipld.directory import show
+from p2pfs.core.ipld.unixfs import encode_attributes
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
+from p2pfs.node.transfer.ingest import Folder, Ingest
+from p2pfs.node.transfer.leaves import FileIngest
+from p2pfs.tree import Unread, attributes_of
+
+MAX_DEPTH = 512
+BEFORE_ALL = ("PART", "LIVE", "META")
+"""Records that begin nothing."""
+
+
+class Tree:
+    """Reads the node record of a STORE: a file, a directory with all below it, or a link."""
+
+    def __init__(self, session: Session, ingest: Ingest, paced: Buffers, wants_sha256: bool) -> None:
+        self._session = session
+        self._ingest = ingest
+        self._paced = paced
+        self._wants_sha256 = wants_sha256
+        self._root: list[tuple[Link, str | None]] = []
+        self._folders: list[Folder] = []
+        self._names: list[bytes] = []  # of the folders, for messages
+        self._is_live = False
+        self._attributes = b""
+        """Of what begins next."""
+        self._is_dropped = False
+
+    def read(self) -> tuple[Link, str | None]:
+        """The root's link, and the plain SHA-256 of a file. Raises whatever a part of it met."""
+        while True:
+            record = self._session.next_record()
+            self._ingest.check()
+            self._is_dropped = False
+            self._take(record)
+            if not self._folders and record.verb.name not in BEFORE_ALL and not self._is_dropped:
+                break
+        self._ingest.join()
+        return self._root[0]
+
+    def _take(self, record: Line) -> None:
+        kind = record.verb.name
+        if kind == "META":
+            self._attributes = _attributes(*record.args)
+            return
+        attributes = self._attributes
+        if kind != "PART":
+            self._attributes = b""
+        if kind == "FILE":
+            self._file(record.args[0], attributes)
+        elif kind == "SMALL":
+            self._small(record.args[0], self._session.record_body(record), attributes)
+        elif kind == "FD":
+            self._descriptor(record.args[0], keeps_attributes=bool(attributes))
+        elif kind == "LIVE" and not self._folders:
+            self._is_live = True
+        elif kind == "LINK":
+            target = self._session.record_body(record)
+            self._done(record.args[0])(self._ingest.symlink(target, attributes))
+        elif kind == "DIR":
+            if len(self._folders) >= MAX_DEPTH:
+                raise errors.Refused(f"directories nest deeper than {MAX_DEPTH}")
+            self._folders.append(Folder(self._ingest, self._done(record.args[0]), attributes))
+            self._names.append(record.args[0])
+        elif kind == "END" and self._folders:
+            self._names.pop()
+            self._folders.pop().close()
+        elif kind != "PART" or record.length:
+            raise errors.ProtocolError(f"{kind} may not stand here")
+
+    def _done(self, name: bytes) -> Callable[[Link], None]:
+        if self._folders:
+            return self._folders[-1].expect(name)
+        return lambda link: self._root.append((link, None))
+
+    def _new_file(self, attributes: bytes, may_fail: bool = False) -> FileIngest:
+        return FileIngest(self._ingest, self._wants_sha256 and not self._folders, may_fail, attributes)
+
+    def _file(self, name: bytes, attributes: bytes) -> None:
+        file = self._new_file(attributes)
+        parts = Parts(self._session)
+        add_stream(file, parts.read_into, self._paced)
+        if parts.is_dropped:
+            self._is_dropped = True
+            file.wait()
+            file.drop()
+        else:
+            self._finish(name, file)
+
+    def _small(self, name: bytes, data: bytes, attributes: bytes) -> None:
+        if self._folders:
+            self._ingest.small_file(data, self._done(name), attributes)
+            return
+        file = self._new_file(attributes)
+        add_stream(file, io.BytesIO(data).readinto, self._paced)
+        self._finish(name, file)
+
+    def _descriptor(self, name: bytes, keeps_attributes: bool) -> None:
+        fd = self._session.take_descriptor()
+        path = b"/".join([*self._names, name])
+
+        def new_file(found: os.stat_result) -> FileIngest:
+            # As it is now: what was written since the client looked has another time.
+            attributes = _attributes(*attributes_of(found)) if keeps_attributes else b""
+            return self._new_file(attributes, may_fail=self._is_live)
+
+        with self._ingest.source(fd):
+            if self._is_live:
+                self._live_descriptor(name, fd, path, new_file)
+                return
+            file = new_file(os.fstat(fd))
+            add_descriptor(file, fd, path)
+        self._finish(name, file)
+
+    def _live_descriptor(
+        self, name: bytes, fd: int, path: bytes, new_file: Callable[[os.stat_result], FileIngest]
+    ) -> None:
+        try:
+            link, sha256, is_steady = add_live_descriptor(new_file, fd, path)
+        except Unread as error:
+            if not self._folders:
+                raise
+            self._leave_out(path, str(error), "unread")
+            return
+        if not is_steady:
+            self._leave_out(path, f"{show(path)} was written to all the time; it is stored as it was read", "changed")
+        self._found(name, link, sha256)
+
+    def _leave_out(self, path: bytes, reason: str, kind: str) -> None:
+        self._ingest.left_out.append({"path": os.fsdecode(path), "reason": reason, "kind": kind})
+
+    def _finish(self, name: bytes, file: FileIngest) -> None:
+        self._found(name, *file.finish())
+
+    def _found(self, name: bytes, link: Link, sha256: str | None) -> None:
+        if self._folders:
+            self._done(name)(link)
+        else:
+            self._root.append((link, sha256))
+
+
+def _attributes(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
+    if nanoseconds >= 1_000_000_000:
+        raise errors.ProtocolError(f"{nanoseconds} nanoseconds are more than a second")
+    return encode_attributes(mode, (seconds, nanoseconds))
+
+
+class Parts:
+    """The PARTs of a file up to its END, read piece by piece."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._left = 0
+        self._is_over = False
+        self.is_dropped = False
+
+    def read_into(self, view: memoryview) -> int:
+        """Some bytes into the view; their number, 0 at the end."""
+        if not self._left and not self._next():
+            return 0
+        count = min(len(view), self._left)
+        self._session.record_into(view[:count])
+        self._left -= count
+        return count
+
+    def _next(self) -> bool:
+        while not self._is_over and not self._left:
+            record = self._session.next_record()
+            if record.verb.name in ("END", "DROP"):
+                self._is_over = True
+                self.is_dropped = record.verb.name == "DROP"
+            elif record.verb.name == "PART":
+                self._left = record.length
+            else:
+                raise errors.ProtocolError(f"{record.verb.name} may not stand inside a file")
+        return not self._is_over

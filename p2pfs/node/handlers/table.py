@@ -1,0 +1,121 @@
+"""One handler a verb. What rights a verb needs is in its row of `core.protocol.verbs.VERBS`; the server checks them."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+
+from p2pfs.core.protocol.wire import Line
+from p2pfs.net.server import Session
+from p2pfs.node.handlers import (
+    access_keys,
+    admin,
+    backup,
+    can_stop,
+    capacity,
+    compose,
+    diagnostics,
+    grant,
+    http_tokens,
+    import_car,
+    join,
+    ledger,
+    ledger_admin,
+    list_pins,
+    list_versions,
+    objects,
+    peer_requests,
+    raise_replicas,
+    read,
+    remove,
+    small_objects,
+    stats,
+    store,
+)
+from p2pfs.node.handlers.services import Services
+
+Handler = Callable[[Services, Session, Line], None]
+
+HANDLERS: dict[str, Handler] = {
+    "HELLO": peer_requests.hello,
+    "PING": peer_requests.ping,
+    "PINGREQ": peer_requests.pingreq,
+    "MEMBERS": peer_requests.members,
+    "LEND": peer_requests.lend,
+    "HAVE": peer_requests.have,
+    "PUT": peer_requests.put,
+    "GET": peer_requests.get,
+    "TAKE": peer_requests.take,
+    "PUTS": peer_requests.puts,
+    "GETS": peer_requests.gets,
+    "DISCARD": peer_requests.discard,
+    "PIN": peer_requests.pin,
+    "DIGESTS": peer_requests.digests,
+    "BUCKET": peer_requests.bucket,
+    "KEEP": ledger.keep,
+    "LEARN": ledger.learn,
+    "ENTER": ledger.enter,
+    "NEWEST": ledger.newest,
+    "FOUND": ledger.found,
+    "RAFT": ledger.raft,
+    "HEALTH": peer_requests.health,
+    "STORE": store.store,
+    "READ": read.read,
+    "READS": read.reads,
+    "FETCH": read.fetch,
+    "POUR": read.pour,
+    "LIST": read.list_entries,
+    "PINS": read.pins,
+    "PAGE": list_pins.page,
+    "VERSIONS": list_versions.versions,
+    "TRANSFERS": list_versions.transfers,
+    "STAT": read.stat,
+    "EXPLAIN": read.explain,
+    "UNPIN": remove.unpin,
+    "REMOVE": remove.remove,
+    "RESTORE": remove.restore,
+    "RESOLVE": read.resolve_ref,
+    "BLOCK": read.block,
+    "IMPORT": import_car.import_car,
+    "EXPORT": read.export,
+    "SCRUB": admin.scrub,
+    "PEERS": read.peers,
+    "STATUS": read.status,
+    "METRICS": read.metrics_text,
+    "SHARDS": stats.shards,
+    "TRAFFIC": stats.traffic,
+    "ROOM": capacity.room,
+    "FACTS": diagnostics.facts,
+    "AUDIT": admin.audit,
+    "GC": admin.gc,
+    "DRAIN": admin.drain,
+    "CANSTOP": can_stop.can_stop,
+    "RAISE": raise_replicas.raise_copies,
+    "FORGET": admin.forget,
+    "REVOKE": admin.revoke,
+    "GRANT": grant.grant,
+    "TOKEN": http_tokens.token,
+    "ADMIT": http_tokens.admit,
+    "ROWS": ledger.rows,
+    "CHANGE": ledger.change,
+    "WRITE": small_objects.write,
+    "OBJECTS": small_objects.objects,
+    "COMPOSE": compose.compose,
+    "OBJECT": objects.put_object,
+    "SNAPSHOT": objects.snapshot,
+    "KEYS": access_keys.keys,
+    "SIGNER": access_keys.signer,
+    "DUMP": backup.dump,
+    "LOAD": backup.load,
+    "CONFLICTS": ledger_admin.handle_conflicts,
+    "LEADER": ledger_admin.transfer_leader,
+    "ACCEPTLOSS": ledger_admin.accept_loss,
+    "INVITE": join.invite,
+    "JOIN": join.join,
+}
+
+
+def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
+    """The handlers for a server, with a node's parts filled in."""
+    shown = {name: list_versions.shown(handler) if name in list_versions.KINDS else handler for name, handler in HANDLERS.items()}
+    return {name: functools.partial(handler, services) for name, handler in shown.items()}

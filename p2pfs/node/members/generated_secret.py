@@ -1,0 +1,76 @@
+"""The secret of a node that has none in its configuration. Without it, S3 access keys cannot be decrypted."""
+
+from __future__ import annotations
+
+import json
+import logging
+import time
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.config import new_secret
+from p2pfs.secret_files import require_private
+from p2pfs.store.datadir import write_atomically
+from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
+from p2pfs.store.layout import QUARANTINE
+
+log = logging.getLogger(__name__)
+
+FILE = "own-secret"
+COPY = "own-secret.copy"
+"""With a checksum. FILE holds the secret alone, as older versions read it."""
+
+
+def load_own_secret(data_dir: Path) -> str:
+    """The secret, a new one if there is no file; a missing or damaged file is written again from the other.
+
+    Raises Refused when neither can be used, ConfigError when other users can read them, NoSpace.
+    """
+    plain, copy = _read(data_dir / FILE), _read(data_dir / COPY)
+    if plain is None and copy is None:
+        secret = new_secret()
+        write_atomically(data_dir / FILE, _plain(secret))
+        plain = _plain(secret)
+    elif copy is not None and has_valid_checksum(copy):
+        secret = str(json.loads(copy)["secret"])
+    elif plain is not None and plain.isascii() and plain.strip():
+        secret = plain.decode("ascii").strip()
+    else:
+        raise errors.Refused(
+            f"{data_dir / FILE} and {COPY} are damaged; restore them, or remove both and make new S3 access keys"
+        )
+    if plain is not None and plain.strip() and plain != _plain(secret):
+        _set_aside(data_dir / FILE, plain)
+    checked = add_checksum(json.dumps({"secret": secret}).encode("ascii")) + b"\n"
+    for name, found, wanted in ((FILE, plain, _plain(secret)), (COPY, copy, checked)):
+        if found != wanted:
+            _restore(data_dir / name, wanted, is_damaged=found is not None or name == FILE)
+    return secret
+
+
+def _plain(secret: str) -> bytes:
+    return secret.encode("ascii") + b"\n"
+
+
+def _read(path: Path) -> bytes | None:
+    if not path.exists():
+        return None
+    require_private(path, "a secret")
+    return path.read_bytes()
+
+
+def _set_aside(path: Path, content: bytes) -> None:
+    """It may be no damage, but the right secret, which an operator has put back."""
+    kept = path.parent / QUARANTINE / f"{path.name}.{int(time.time())}"
+    kept.parent.mkdir(mode=0o700, exist_ok=True)
+    write_atomically(kept, content)
+    log.warning("%s differs from %s, and is kept as %s; to use it, put it back and remove %s", path, COPY, kept, COPY)
+
+
+def _restore(path: Path, content: bytes, is_damaged: bool) -> None:
+    if is_damaged:
+        log.warning("%s is missing or damaged: it is written again from the other copy", path)
+    try:
+        write_atomically(path, content)
+    except errors.NoSpace as error:  # the other copy will do until the next start
+        log.warning("%s", error)

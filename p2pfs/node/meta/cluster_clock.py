@@ -1,0 +1,172 @@
+"""The cluster's time: reads the members' clocks, and keeps a checkpoint on disk. The rules are `core/meta/cluster_time.py`."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Callable
+
+from p2pfs import errors, green
+from p2pfs.core.health import Problem
+from p2pfs.core.meta.cluster_time import PRECISION_MS, Checkpoint, ClusterTime
+from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.peer import Peer
+from p2pfs.store.blocks import age_clock
+
+log = logging.getLogger(__name__)
+
+TICK_S = 1.0
+MAX_TICK_S = 10.0
+"""A longer step of the monotonic clock does not count as uptime: the process was frozen, or that clock is wrong."""
+POLL_S_PER_MEMBER = 3.0
+"""Between two rounds, so that a node sends as many requests a second in a cluster of any size."""
+RETRY_S_PER_MEMBER = 0.25
+"""The same while there is no confirmed time, or after the members changed."""
+SPACING_S = 0.005
+"""Between the requests of one round: each may need a TLS handshake."""
+ANSWER_S = PRECISION_MS / 1000
+SAVE_S = 1800.0
+"""Half of the jump that a lone node accepts, so that a crash and a reboot are none."""
+
+
+class ClusterClock:
+    """One for each node. Only `refresh`, `require_ms` and `stop` block."""
+
+    def __init__(self, cluster: Cluster, saved: Checkpoint | None, save: Callable[[Checkpoint], None]) -> None:
+        """`saved`: None for a new node. `save` may raise P2pfsError."""
+        self._cluster = cluster
+        self._save = save
+        self._time = ClusterTime(cluster.membership.me.name, saved or Checkpoint(_wall_ms()))
+        self._uptime_s, self._monotonic_s = 0.0, time.monotonic()
+        self._group = green.Group("clock")
+        self._polling = green.Semaphore(1)
+        self._requests: dict[str, green.Greenlet] = {}
+        self._polled_at = -math.inf
+        self._polled: tuple[int, set[str]] = (0, set())
+        """The number of members and the ids of the live peers, as of the last round."""
+        self._own_offset = 0
+
+    def start(self) -> None:
+        """Begin to compare clocks."""
+        self._group.loop("poll", self._tick)
+        self._group.loop("save", self._checkpoint)
+
+    def stop(self) -> None:
+        """End, and save the checkpoint."""
+        self._group.close()
+        self._checkpoint()
+
+    # --- the time ------------------------------------------------------------------------------------
+
+    def confirmed_ms(self) -> int | None:
+        """The time for every decision that destroys data. None: there is none, and such decisions wait."""
+        return self._time.confirmed_ms(self._uptime_ms(), _wall_ms())
+
+    def require_ms(self) -> int:
+        """As `confirmed_ms`, for a request: the members are asked if need be. Raises Unready, with what to do."""
+        self.refresh()
+        confirmed_ms = self.confirmed_ms()
+        if confirmed_ms is None:
+            raise errors.Unready(self._time.why_unconfirmed())
+        return confirmed_ms
+
+    def stamp_ms(self) -> int:
+        """The time to write down where an age or a retention begins; without a confirmed one, the latest plausible."""
+        return self._time.stamp_ms(self._uptime_ms(), _wall_ms())
+
+    def object_stamp_ms(self) -> int:
+        """As `stamp_ms`, for buckets. Raises Unready while it may be wrong by over a year."""
+        self.refresh()
+        if self._time.is_far_off:
+            raise errors.Unready(self._time.why_unconfirmed())
+        return self.stamp_ms()
+
+    def now_ms(self) -> int:
+        """The best guess, for ordering and display: the confirmed time, else this node's clock."""
+        return self.confirmed_ms() or _wall_ms()
+
+    def problems(self) -> list[Problem]:
+        """Large skew, and a jump that is not accepted yet."""
+        return self._time.problems()
+
+    def refresh(self) -> None:
+        """Ask the members now, unless the time is confirmed and this node's clock has not jumped since."""
+        if self._is_in_doubt():
+            with self._polling:
+                if self._is_in_doubt():
+                    self._poll()
+
+    # --- reading the clocks --------------------------------------------------------------------------
+
+    def _uptime_ms(self) -> int:
+        now_s = time.monotonic()
+        self._uptime_s += min(now_s - self._monotonic_s, MAX_TICK_S)
+        self._monotonic_s = now_s
+        return int(self._uptime_s * 1000)
+
+    def _has_jumped(self) -> bool:
+        return abs(_wall_ms() - self._uptime_ms() - self._own_offset) > PRECISION_MS
+
+    def _is_in_doubt(self) -> bool:
+        return not self._time.is_confirmed or self._has_jumped()
+
+    def _members(self) -> tuple[int, set[str]]:
+        cluster = self._cluster
+        # A node whose seeds have not answered yet is not alone.
+        return 2 if cluster.knows_nobody else cluster.size, {peer.member.id for peer in cluster.live_peers()}
+
+    def _tick(self) -> float:
+        members = self._members()
+        is_urgent = not self._time.is_confirmed or members != self._polled
+        interval_s = members[0] * (RETRY_S_PER_MEMBER if is_urgent else POLL_S_PER_MEMBER)
+        if self._has_jumped() or time.monotonic() >= self._polled_at + interval_s:
+            with self._polling:
+                self._poll()
+        return TICK_S
+
+    def _poll(self) -> None:
+        members, before = self._members(), self._time.is_confirmed
+        offsets = self._read_peers()
+        uptime_ms, wall_ms = self._uptime_ms(), _wall_ms()
+        self._time.observe(uptime_ms, wall_ms, offsets, max(members[0], self._cluster.size))
+        self._polled_at, self._polled, self._own_offset = time.monotonic(), members, wall_ms - uptime_ms
+        confirmed_ms = self.confirmed_ms()
+        age_clock.follow(None if confirmed_ms is None else confirmed_ms * 1_000_000, is_alone=members[0] == 1)
+        if confirmed_ms is None and before:
+            log.warning("the time is not confirmed any more: %s", self._time.why_unconfirmed())
+
+    def _read_peers(self) -> dict[str, int]:
+        """The offsets of those that answer soon, by name. One that still owes an answer is not asked again."""
+        offsets: dict[str, int] = {}
+
+        def read(peer: Peer) -> None:
+            try:
+                offset = peer.ask_time_ms() - self._uptime_ms()
+            except errors.P2pfsError as error:
+                log.debug("cannot read the clock of %s: %s", peer.member.name, error)
+                return
+            name = peer.member.name
+            offsets[f"{name} ({peer.member.id})" if name in offsets else name] = offset
+
+        self._requests = {id: request for id, request in self._requests.items() if not request.dead}
+        asked = []
+        for peer in self._cluster.live_peers():
+            if peer.member.id not in self._requests:
+                asked.append(self._group.spawn(f"read-{peer.member.name}", read, peer))
+                self._requests[peer.member.id] = asked[-1]
+                green.sleep(SPACING_S)
+        if asked:
+            green.wait(asked, ANSWER_S)
+        return dict(offsets)
+
+    def _checkpoint(self) -> float:
+        try:
+            self._save(self._time.checkpoint(self._uptime_ms()))
+        except errors.P2pfsError as error:
+            log.warning("cannot save the time; after a restart, expiry may pause for longer: %s", error)
+        return SAVE_S
+
+
+def _wall_ms() -> int:
+    return int(time.time() * 1000)

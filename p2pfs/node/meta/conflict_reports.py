@@ -1,0 +1,98 @@
+"""Writes what only this node's discarded history had into the ledger, so that all report it and keep its blocks."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Iterator
+from itertools import islice
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.core.meta import conflicts
+from p2pfs.core.meta.ledger import INCIDENT, Change, Row, RowKey
+from p2pfs.node.meta.ledger_checks import LedgerChecks
+from p2pfs.node.meta.proposer import Proposer, check_quota
+from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.store.meta import ledger_recovery
+from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_superseded import Superseded
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 0.5
+BATCH_ROWS = 256
+CHANGE_BYTES = 128 * 1024
+
+
+class LedgerReports:
+    """A worker. Until it is through, `is_pending` keeps all nodes from collecting garbage."""
+
+    def __init__(self, keeping: RaftNode, desk: Proposer, checks: LedgerChecks) -> None:
+        self._keeping = keeping
+        self._desk = desk
+        self._checks = checks
+        self._superseded = ledger_recovery.superseded(keeping.path)
+        self._beginnings = keeping.beginnings
+        """As of the last look for such files."""
+
+    def start(self) -> None:
+        """Begin."""
+        self._keeping.group.loop("report", self._step)
+
+    @property
+    def is_pending(self) -> bool:
+        """This node may have changes, or have lost some, that no row tells of."""
+        keeping = self._keeping
+        return bool(self._superseded) or keeping.ledger.is_partial or self._beginnings != keeping.beginnings
+
+    def _step(self) -> float:
+        keeping = self._keeping
+        if (beginnings := keeping.beginnings) != self._beginnings:
+            self._superseded = self._checks.run(lambda: ledger_recovery.superseded(keeping.path))
+            self._beginnings = beginnings
+        if keeping.is_whole and keeping.keeper.clerk:
+            with contextlib.suppress(errors.Unreachable):  # no leader for now
+                while self._superseded:
+                    self._keep_conflicts(self._superseded[0])
+                    del self._superseded[0]
+        return LOOK_S
+
+    def _keep_conflicts(self, path: Path) -> None:
+        keeping, beginnings, kept = self._keeping, self._keeping.beginnings, 0
+        self._desk.sync()
+        level, lacks_rows = keeping.level, bool(self._desk.loss)
+        with contextlib.closing(self._checks.run(lambda: Superseded(path, level, lacks_rows))) as old:
+            rows = old.candidates()
+            while batch := self._checks.run(lambda: list(islice(rows, BATCH_ROWS))):
+                found = keeping.read(lambda reader, batch=batch: list(_conflicts(reader, old, batch)))  # type: ignore[misc]
+                self._submit(found)
+                kept += len(found)
+            if beginnings != keeping.beginnings:
+                raise errors.Unready("the ledger was replaced again meanwhile")
+            self._checks.run(old.remove)
+        if kept:
+            log.warning("%d changes of this node's discarded history are kept: p2pfs-cli ledger conflicts", kept)
+
+    def _submit(self, rows: list[tuple[RowKey, str | None]]) -> None:
+        if Change(tuple(rows)).weight > CHANGE_BYTES and len(rows) > 1:
+            self._submit(rows[: len(rows) // 2])
+            self._submit(rows[len(rows) // 2 :])
+        elif rows:
+            check_quota(self._desk.submit([Change(tuple(rows))])[0])
+
+
+def _conflicts(reader: LedgerReader, old: Superseded, rows: list[Row]) -> Iterator[tuple[RowKey, str | None]]:
+    """Of rows of a discarded history, what the current one has neither as a row nor as a conflict."""
+    histories = {kind.split(":")[1] for kind, _ in reader.groups() if kind.startswith(conflicts.PREFIX)}
+    for row in (row for row in rows if old.is_own(row, reader)):
+        current, value = reader.row(row.place), row.value
+        if row.place.kind.startswith((conflicts.PREFIX, INCIDENT)):
+            if value is not None and current is None:
+                yield row.place, value
+            continue
+        if value is None and current is not None and current.seq <= min(old.fork or row.seq, row.seq):
+            value = conflicts.removal(current.seq)
+        known = [current, *(reader.row(conflicts.place_of(history, row.place)) for history in histories)]
+        if value is not None and all(it is None or it.value != value for it in known):
+            yield conflicts.place_of(old.history, row.place), value

@@ -1,0 +1,183 @@
+"""Background checks of this node's ledger: against its own checksums, and against the copies of other nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import random
+import time
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+from p2pfs import errors, green
+from p2pfs.core.protocol import wire
+from p2pfs.core.raft.messages import level_from_wire
+from p2pfs.node.members.peer import Peer
+from p2pfs.node.meta.raft_node import RaftNode, now_s
+from p2pfs.node.meta.raft_transport import member_of
+from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.store.meta.ledger_recovery import SMALL_BYTES
+from p2pfs.store.meta.raft_log import require_mounted
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+Fields = dict[str, Any]
+
+MAINTAIN_S = 1.0
+VERIFY_S = 24 * 3600.0
+COMPARE_S = 15.0
+ASK_S = 2.0
+WITNESSES = 3
+"""Members that a leader asks each time whom they follow."""
+
+
+class LedgerChecks:
+    """Verifies the file daily, keeps its second copy and its reserve, and compares digests with the voters."""
+
+    def __init__(self, keeping: RaftNode) -> None:
+        self.copy_error = ""
+        """Why there is no current second copy."""
+        self._keeping = keeping
+        self._thread = green.NativePool("ledger-checks", 1)
+        self._lock = green.Semaphore(1)
+        self._is_stopping = False
+        self._verified_at = time.monotonic()
+        keeping.is_verification_due = keeping.path.stat().st_size > SMALL_BYTES  # else it was when it was opened
+
+    def start(self) -> None:
+        """Begin."""
+        self._keeping.group.loop("maintain", self._maintain)
+        self._keeping.group.loop("compare", self._compare, first_s=COMPARE_S)
+
+    def abort(self) -> None:
+        """End long reads, before the greenlets that wait for them are ended."""
+        self._is_stopping = True
+
+    def close(self) -> None:
+        """After they were."""
+        self._thread.close()
+
+    def run(self, job: Callable[[], T]) -> T:
+        """Long work on a file, in a thread that no request waits for."""
+        return self._thread.run(job)
+
+    # --- the file ------------------------------------------------------------------------------------
+
+    def verify(self) -> None:
+        """Read all of it, and write its second copy anew. Raises Unready if it is damaged: it is rebuilt then."""
+        self._read_from_disk(LedgerReader.verify)
+        self._verified_at, self._keeping.is_verification_due = time.monotonic(), False
+        self._rewrite_copy()
+
+    def check_complete(self) -> None:
+        """Raises Unready unless a walk by the index meets every row."""
+        self._read_from_disk(LedgerReader.check_complete)
+
+    def _read_from_disk(self, job: Callable[[LedgerReader], T]) -> T:
+        """By a new connection: one that is in use has pages in its cache that may be damaged on the disk."""
+        def read() -> T:
+            require_mounted(path.parent)
+            if not path.exists():
+                raise errors.Corrupt(f"{path} is missing")
+            with contextlib.closing(LedgerReader(path)) as reader:
+                reader.abort_when(lambda: self._is_stopping)
+                return job(reader)
+
+        path = self._keeping.path
+        return self._keeping.guarded(lambda: self.run(read))
+
+    def _maintain(self) -> float:
+        keeping, ledger = self._keeping, self._keeping.ledger
+        if not keeping.level.voters or keeping.cluster.takes_nothing:
+            return MAINTAIN_S
+        with contextlib.suppress(errors.Unready, errors.Interrupted):  # it is being replaced, or the node stops
+            keeping.run(ledger.reserve.refill)
+            keeping.is_disk_full = keeping.run(ledger.reserve.is_needed)
+            if keeping.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
+                self.verify()
+            elif keeping.run(lambda: ledger.journal.is_due):
+                self._rewrite_copy()
+        return MAINTAIN_S
+
+    def _rewrite_copy(self) -> None:
+        with self._lock:
+            keeping, ledger, clearings = self._keeping, self._keeping.ledger, self._keeping.ledger.clearings
+            if not keeping.level.voters or not keeping.is_whole:
+                return
+            if keeping.run(lambda: ledger.reserve.free_bytes() < 2 * ledger.path.stat().st_size):
+                self.copy_error = "" if ledger.journal.is_open else "the disk has no room for it"
+                return
+            draft = self._read_from_disk(ledger.journal.draft)
+            with draft.file:
+                if ledger is keeping.ledger:
+                    keeping.run(ledger.install_journal, draft, clearings)
+            self.copy_error = ""
+
+    # --- the other copies ----------------------------------------------------------------------------
+
+    def _compare(self) -> float:
+        self.compare_digests()
+        self._look_for_other_leaders()
+        return COMPARE_S
+
+    def compare_digests(self) -> None:
+        """Fetch the ledger anew if it differs from that of most voters, or, without such a majority, the leader's."""
+        keeping, keeper, level = self._keeping, self._keeping.keeper, self._keeping.level
+        mine = keeping.digest_at(level.seq)
+        if mine is None or not keeper.clerk:
+            return
+        voters = keeper.voters
+        answers = self.ask_all(map(member_of, voters), {"seq": level.seq})
+        digests = {
+            voter: digest for voter in voters if (answer := answers.get(member_of(voter)))
+            and answer.get("voter") == voter and type(digest := answer.get("digest")) is int
+        } | ({keeper.id: mine} if keeper.id in voters else {})
+        found = list(digests.values())
+        agreed = next((it for it in found if 2 * found.count(it) > len(voters)), digests.get(keeper.clerk, mine))
+        if agreed != mine and keeper is keeping.keeper:
+            log.error("this node's ledger differs from that of the other nodes after change %d", level.seq)
+            keeping.refetch()
+
+    def _look_for_other_leaders(self) -> None:
+        """After a restore, two groups of voters may have no member in common, and never exchange a Raft message."""
+        keeping, keeper = self._keeping, self._keeping.keeper
+        if keeper.reading(now_s()) is None:
+            return
+        members = [peer.member.id for peer in keeping.cluster.live_peers()]
+        answers = self.ask_all(random.sample(members, min(len(members), WITNESSES)), {})
+        leaders = {member_of(str(answer.get("leader"))) for answer in answers.values()}
+        for answer in self.ask_all(leaders, {}).values():
+            if answer.get("level") is not None:
+                keeping.note(keeper.meet(now_s(), level_from_wire(answer["level"])))
+
+    def ask_all(self, members: Iterable[str], request: Fields, wait_s: float = ASK_S) -> dict[str, Fields]:
+        """Send RAFT to those that live. By member, the answers that came in time; `{}` for an older version."""
+        answers: dict[str, Fields] = {}
+
+        def ask(peer: Peer) -> None:
+            with contextlib.suppress(errors.P2pfsError):
+                try:
+                    answers[peer.member.id] = ask_raft(peer, request, wait_s)
+                except errors.UnknownVerb:
+                    answers[peer.member.id] = {}
+
+        wanted, group = set(members), green.Group("ledger-questions")
+        try:
+            for peer in self._keeping.cluster.live_peers():
+                if peer.member.id in wanted:
+                    group.spawn(peer.member.name, ask, peer)
+            group.join(wait_s)
+        finally:
+            group.close()
+        return answers
+
+
+def ask_raft(peer: Peer, request: Fields, wait_s: float) -> Fields:
+    """Raises P2pfsError."""
+    body = wire.dump_json(request)
+    lane = "probe" if wait_s <= ASK_S else "bulk"  # a long wait must not hold up the failure detector
+    answer: Fields = wire.parse_json(
+        peer.call(lane, lambda it: it.request("RAFT", body=body, first_byte_s=2 * wait_s), 2 * wait_s), dict
+    )
+    return answer

@@ -1,0 +1,100 @@
+"""What is in buckets, for those who come by other doors than S3: found, listed, written and removed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta import buckets
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, Older, Rows
+from p2pfs.core.meta.ledger import ABSENT, THERE, Change, Row, RowKey
+from p2pfs.node.meta.proposer import Proposer
+from p2pfs.node.meta.raft_node import RaftNode
+
+ATTEMPTS = 8
+"""Of one change, while others write the same key."""
+PAGE = 1000
+_FIRST = -(2**63)
+
+
+class Objects:
+    """Reads are as new as anybody's. Raises Unready where this node cannot know how new that is."""
+
+    def __init__(self, keeping: RaftNode, desk: Proposer, stamp_ms: Callable[[], int]) -> None:
+        """`stamp_ms`: the time to write into rows."""
+        self._keeping = keeping
+        self._desk = desk
+        self._stamp_ms = stamp_ms
+
+    def has_bucket(self, name: str) -> bool:
+        """Is there such a bucket, as far as this node has heard? After a loss of metadata there may be."""
+        return bool(self._desk.loss) or self._row(RowKey(BUCKET, "", name)) is not None
+
+    def bucket(self, name: str) -> Row:
+        """Raises NotFound."""
+        self._desk.refresh()
+        found = self._row(RowKey(BUCKET, "", name))
+        if found is None:
+            raise errors.NotFound(f"there is no bucket {name[:63]!r}")
+        return found
+
+    def find(self, name: str, key: str) -> Row | None:
+        """An object's newest version. Raises NotFound when there is no such bucket."""
+        self.bucket(name)
+        return self._row(RowKey(OBJECT, name, key))
+
+    def buckets(self) -> Iterator[dict[str, Any]]:
+        """All of them by name, with how much is in each, older versions among it."""
+        self._desk.refresh()
+        for row in self._after(RowKey(BUCKET)):
+            name = row.place.key
+            kinds = [self._keeping.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
+            yield {
+                "name": name, "objects": kinds[0].rows, "bytes": sum(it.bytes for it in kinds),
+                "created": buckets.value_of(row)["at"] / 1000,
+            }
+
+    def listed(self, name: str, prefix: str = "") -> Iterator[Row]:
+        """The objects whose keys begin so, by their keys' bytes. Raises NotFound."""
+        self.bucket(name)
+        first = self._row(RowKey(OBJECT, name, prefix))
+        if first is not None:
+            yield first
+        yield from self._after(RowKey(OBJECT, name, prefix), buckets.after_prefix(prefix))
+
+    def _after(self, place: RowKey, until: str | None = None) -> Iterator[Row]:
+        while rows := self._keeping.read(lambda it, place=place: it.after(place, PAGE, until)):  # type: ignore[misc]
+            yield from rows
+            place = rows[-1].place
+
+    def _row(self, place: RowKey) -> Row | None:
+        return self._keeping.read(lambda it: it.row(place))
+
+    # --- changes -------------------------------------------------------------------------------------
+
+    def put(self, name: str, key: str, value: dict[str, Any]) -> None:
+        """Make this the newest version of a key. Raises NotFound, Refused."""
+        self._change(name, key, lambda bucket, newest, older: buckets.written(
+            bucket, key, newest, older, {"at": self._stamp_ms(), **value}
+        ))
+
+    def remove(self, name: str, key: str) -> None:
+        """Remove a key, or mark it as removed where the bucket keeps versions. Raises NotFound, Refused."""
+        def decide(bucket: Row, newest: Row | None, older: Older) -> Rows:
+            if newest is None:
+                raise errors.NotFound(f"there is no {key[:200]!r} in the bucket {name}")
+            return buckets.removed(bucket, key, newest, older, self._stamp_ms())
+
+        self._change(name, key, decide)
+
+    def _change(self, name: str, key: str, decide: Callable[[Row, Row | None, Older], Rows]) -> None:
+        def older() -> Iterator[Row]:
+            return self._after(RowKey(VERSION, name, key, _FIRST), key + "\0")
+
+        for _ in range(ATTEMPTS):
+            bucket, newest = self.bucket(name), self._row(RowKey(OBJECT, name, key))
+            seen = ((bucket.place, THERE), (RowKey(OBJECT, name, key), ABSENT if newest is None else newest.seq))
+            if not isinstance(self._desk.change(Change(tuple(decide(bucket, newest, older)), seen)), RowKey):
+                return
+        raise errors.Refused(f"others write {buckets.SCHEME}{name}/{key[:200]} all the time; try again")

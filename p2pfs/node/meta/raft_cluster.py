@@ -1,0 +1,361 @@
+"""Who keeps the ledger: how it begins, how each node gets its copy, and which members are the keepers."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import math
+import random
+import time
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.meta.ledger import Row
+from p2pfs.core.protocol import wire
+from p2pfs.core.raft.bootstrap import Bootstrap, BootstrapReply, founded
+from p2pfs.core.raft.log import era_of
+from p2pfs.core.raft.messages import AppendEntries, from_wire, level_from_wire, to_wire
+from p2pfs.core.raft.state_machine import AppliedState, SnapshotChunk
+from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
+from p2pfs.node.members.peer import Peer
+from p2pfs.node.meta.raft_node import RaftEvent, RaftNode, now_s
+from p2pfs.node.meta.raft_transport import call_while, member_of
+from p2pfs.store.meta.ledger_recovery import UNKNOWN_VOTER
+
+log = logging.getLogger(__name__)
+
+NEWS_WAIT_S = 10.0
+"""So long a node waits with its answer when there is nothing new."""
+LOOK_S = 5.0
+"""How often a node without a ledger asks whether there is one, and the clerk looks who should be a keeper."""
+SEARCH_S = 0.3
+"""How often a node with a ledger asks another one while it knows of no leader."""
+ANSWER_S = 2.0
+"""After so long a question is given up if the leader has changed: who was asked may be frozen."""
+FOUND_S = 10.0
+_LEARNED = "learn"
+
+
+class RaftCluster:
+    """Works by itself; `need` is for whoever needs a ledger where there is none."""
+
+    def __init__(self, keeping: RaftNode, out_after_s: float) -> None:
+        self.may_start_over = False
+        """The operator lets this node lead although it has lost the ledger together with the list of voters."""
+        self._keeping = keeping
+        self._out_after_s = out_after_s
+        self._founding = Bootstrap(keeping.cluster.id)
+        self._lock = green.Semaphore(1)
+        self._wake = green.Event()
+        self._copies: dict[str, str] = {}
+        """By member, the id of its ledger, as it said last. Keepers have no reason to: see `_copy_of`."""
+        self._copies_changed = green.Event()
+        self._voters = keeping.keeper.voters
+        """Those of the last look."""
+        self._last = RaftEvent()
+        """The last answer to LEARN."""
+
+    def start(self) -> None:
+        """Begin to learn from others, and to choose keepers while this node is the clerk."""
+        self._keeping.group.loop("learn", self._learn)
+        self._keeping.group.loop("seat", self._seat)
+
+    # --- to have a copy --------------------------------------------------------------------------------
+
+    def _learn(self) -> float:
+        self._wake.clear()
+        pause_s = self._learn_now()
+        if pause_s:
+            self._wake.wait(pause_s)
+        return 0.0
+
+    def _learn_now(self) -> float:
+        """Until it is worth asking again."""
+        keeping, keeper = self._keeping, self._keeping.keeper
+        if keeper.voters and not keeper.has_to_learn and not keeping.lags:
+            return 1.0
+        pause_s = SEARCH_S if keeper.voters else LOOK_S
+        peer = self._teacher()
+        if peer is None:
+            return pause_s
+        had = keeper.level
+        # Only the leader is asked to wait for news, and only after it has had a look at this node's history.
+        waits = bool(self._last.leader_term) and member_of(self._last.sender) == peer.member.id and keeping.is_whole
+        try:
+            self.learn_from(peer, waits)
+        except errors.P2pfsError as error:  # of an older version, or it goes away just now: others know as much
+            log.debug("%s teaches nothing: %s", peer.member.name, error)
+            self._last = RaftEvent()
+            return pause_s
+        return 0.0 if keeping.keeper.level != had else pause_s
+
+    def _teacher(self) -> Peer | None:
+        """The clerk if there is one, for it is the first to know; else anybody."""
+        peers = {peer.member.id: peer for peer in self._keeping.cluster.live_peers()}
+        clerk = member_of(self._keeping.lags or self._keeping.keeper.clerk or self._last.leader)
+        if clerk in peers:
+            return peers[clerk]
+        return random.choice(list(peers.values())) if peers else None
+
+    def learn_from(self, peer: Peer, waits: bool = False) -> None:
+        """Take what that member knows and this one does not. Raises P2pfsError."""
+        keeping, keeper = self._keeping, self._keeping.keeper
+        level = keeper.level
+        is_from_nothing = level.patched > 0 and keeping.run(lambda: keeping.ledger.is_from_nothing)
+        request = wire.dump_json({
+            "after": level.has, "term": level.term, "keeper": keeping.id, "is_from_nothing": is_from_nothing,
+            "waits": waits, "level": level._replace(terms=()) if waits or keeper.is_partial else level,
+        })
+        leader, earliest = keeper.clerk, math.inf if level.patched else time.monotonic() + ANSWER_S
+        news = parse_news(call_while(
+            keeping.group, lambda: time.monotonic() < earliest or (keeper.clerk == leader and not keeper.is_halted),
+            lambda: peer.call(_LEARNED, lambda it: it.request("LEARN", body=request, first_byte_s=2 * NEWS_WAIT_S)),
+        ))
+        if keeper is not keeping.keeper:
+            return  # it was asked for another table
+        if member_of(news.sender) == peer.member.id:
+            self._note_copy(news.sender)
+        self._last, keeping.lags = news._replace(rows=()), ""
+        keeping.learn(news)
+        self.note_leader(news.leader)
+
+    def note_leader(self, leader: str) -> None:
+        """What another node says; a voter goes by what the leader itself tells it."""
+        keeper = self._keeping.keeper
+        is_told = keeper.id in keeper.voters and not keeper.level.patched
+        if not (is_told or keeper.is_clerk or keeper.is_halted):
+            keeper.clerk = "" if member_of(leader) == self._keeping.cluster.id else leader
+
+    def teach(self, member: str, request: dict[str, Any]) -> bytes:
+        """The answer to LEARN."""
+        keeping = self._keeping
+        after, keeper, term = map(request.get, ("after", "keeper", "term"))
+        if type(after) is not int or not isinstance(keeper, str) or member_of(keeper) != member:
+            raise errors.ProtocolError("LEARN says after which change, and who has the copy")
+        self._note_copy(keeper)
+        level = level_from_wire(request["level"]) if "level" in request else AppliedState()
+        keeping.note(keeping.keeper.hear_of(now_s(), level.position))
+        keeping.note(keeping.keeper.meet(now_s(), level, is_leader=False))
+        is_older = type(term) is int and era_of(term) < era_of(keeping.level.term)  # That is news enough.
+        waits = keeping.keeper.voters and not is_older and request.get("waits") is not False
+        is_from_nothing = request.get("is_from_nothing") is True
+        return format_news(keeping.news(after, NEWS_WAIT_S if waits else 0.0, is_from_nothing, bool(level.patched)))
+
+    def _note_copy(self, voter: str) -> None:
+        if self._copy_of(member_of(voter)) != voter:
+            self._copies_changed.set()
+        self._copies[member_of(voter)] = voter
+
+    # --- to be a keeper --------------------------------------------------------------------------------
+
+    def _seat(self) -> float:
+        """The clerk's: one change at a time, if any is due."""
+        keeping = self._keeping
+        self._copies_changed.clear()
+        self._note_voters()
+        self._note_losses()
+        if keeping.keeper.is_clerk:
+            voters = next_voters(keeping.keeper.voters, self._candidates(), self._out_after_s)
+            if voters != keeping.keeper.voters:
+                keeping.note(keeping.keeper.seat(now_s(), voters))
+        is_settled = len(keeping.keeper.voters) > 2 and keeping.keeper.clerk and not keeping.keeper.lost
+        self._copies_changed.wait(LOOK_S if is_settled else 1.0)
+        return 0.0
+
+    def _note_voters(self) -> None:
+        """Who was seated since the last look has that ledger, whatever it said before."""
+        keeping = self._keeping
+        for keeper in set(keeping.keeper.voters).difference(self._voters):
+            self._copies.pop(member_of(keeper), None)
+        self._voters = keeping.keeper.voters
+
+    def _note_losses(self) -> None:
+        """Tell the keeper who is gone for good: a majority of the voters may be."""
+        keeper, cluster = self._keeping.keeper, self._keeping.cluster
+
+        def is_lost(voter: str) -> bool:
+            member = member_of(voter)
+            row = cluster.membership.get(member)
+            return (row is not None and row.state == "left") or self._copy_of(member) != voter
+
+        keeper.lost = frozenset(filter(is_lost, keeper.voters))
+        others = (it.id for it in cluster.members() if it.id != cluster.id)
+        keeper.others = frozenset(self._copy_of(id) or f"{id}/" for id in others)
+        # Such a node may have lost its list of members, too, and would outrank a cluster that is in order.
+        keeper.is_complete = not self._away() and (self.may_start_over or not self.is_all_lost)
+
+    @property
+    def is_all_lost(self) -> bool:
+        """This node had a ledger, and does not even know its voters any more."""
+        return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._keeping.keeper.voters)
+
+    def _away(self) -> list[str]:
+        """The names of members that are not struck and do not answer, voters that are not known here among them."""
+        membership = self._keeping.cluster.membership
+        voters = {member_of(it) for it in self._keeping.keeper.voters}
+        return [
+            *(it.name for it in self._keeping.cluster.members() if not it.is_reachable),
+            *sorted(id for id in voters if membership.get(id) is None),
+        ]
+
+    def _copy_of(self, member: str) -> str:
+        """The id of its ledger; empty: it has none that this node knows of."""
+        if member == self._keeping.cluster.id:
+            return self._keeping.id
+        votes = (keeper for keeper in self._keeping.keeper.voters if member_of(keeper) == member)
+        return self._copies.get(member) or next(votes, "")
+
+    def _candidates(self) -> list[VoterCandidate]:
+        now = time.monotonic()
+        return [
+            VoterCandidate(
+                copy, known.member.zone, now - known.state_since if known.member.state == "dead" else 0.0,
+                known.member.drains,
+            )
+            for known in self._keeping.cluster.membership.known() if (copy := self._copy_of(known.member.id))
+        ]
+
+    @property
+    def trouble(self) -> str:
+        """Why nobody can change or read what is in buckets, as far as this node knows; empty: nothing is wrong."""
+        keeper, cluster = self._keeping.keeper, self._keeping.cluster
+        clerk = cluster.membership.get(member_of(keeper.clerk))
+        if not keeper.voters or (clerk is not None and clerk.is_reachable):
+            return ""
+        if keeper.is_stuck:
+            away = self._away()
+            why = (
+                f"most voters were lost or restored, and the others wait for {', '.join(away)}, who may know newer "
+                f"changes; start {' and '.join(away)}"
+            )
+        else:
+            voters = [member_of(it) for it in keeper.voters if it not in keeper.lost]
+            away = [
+                cluster.name_of(id) for id in voters
+                if (member := cluster.membership.get(id)) is None or not member.is_reachable
+            ]
+            there = len(voters) - len(away)
+            if (needed := len(keeper.voters) // 2 + 1 - there) <= 0:
+                return ""  # they elect one just now
+            whom = " and ".join(away) if needed >= len(away) else f"{needed} of {', '.join(away)}"
+            why = f"{there} of {len(keeper.voters)} voters {'is' if there == 1 else 'are'} reachable; start {whom}"
+        advice = "or `p2pfs-cli forget` each node that is gone for good"
+        return f"buckets can be neither changed nor read: no Raft leader, {why}, {advice}" if away else ""
+
+    # --- to begin ------------------------------------------------------------------------------------
+
+    def find(self) -> bool:
+        """Is there a ledger? Raises Unready when somebody who might know does not answer."""
+        cluster = self._keeping.cluster
+        silent = [it.name for it in cluster.members() if it.id != cluster.id]
+        for peer in cluster.live_peers():
+            with contextlib.suppress(errors.P2pfsError):
+                self.learn_from(peer)
+                silent.remove(peer.member.name)
+            if self._keeping.keeper.voters:
+                self._wake.set()
+                return True
+        if silent:
+            raise errors.Unready(
+                f"this node does not know whether there are buckets, and {', '.join(silent)} cannot be asked; bring "
+                "back who is away, or strike who is gone (forget)"
+            )
+        return False
+
+    def need(self) -> None:
+        """See to it that there is a ledger. Raises Refused when a member is away that might have one."""
+        if not self._keeping.keeper.voters and not self.find():
+            self._begin()
+
+    def _begin(self) -> None:
+        with self._lock:
+            if self._keeping.keeper.voters:
+                return
+            cluster = self._keeping.cluster
+            if not self._founding.begin(now_s(), (it.id for it in cluster.members())):
+                raise errors.Unready("another node begins the ledger just now; try again in a moment")
+            try:
+                while to_ask := self._founding.to_ask:
+                    for id in sorted(to_ask):
+                        if self._ask(id):
+                            return
+                self._keeping.begin(founded(self._keeping.id))
+                log.info("this node begins the ledger, for buckets and what is in them")
+            finally:
+                self._founding.end()
+
+    def _ask(self, id: str) -> bool:
+        """Have a member promise to begin none. True: there is a ledger already, and this node has begun to learn it."""
+        try:
+            peer = self._keeping.cluster.peer(id)
+            answer = peer.call("ledger", lambda it: it.request("FOUND"), FOUND_S)
+        except errors.P2pfsError as error:
+            name = self._keeping.cluster.name_of(id)
+            raise errors.Refused(
+                f"the first bucket or key needs every member once, and {name} does not answer ({error}): bring it "
+                "back, upgrade it, or `p2pfs-cli forget` it"
+            ) from None
+        reply = _parse_reply(answer)
+        if reply.voters:
+            self.learn_from(peer)
+            return True
+        if not reply.is_promised:
+            raise errors.Unready("another node begins the ledger just now; try again in a moment")
+        self._founding.answered(id, reply)
+        return False
+
+    def promise(self, founder: str) -> bytes:
+        """The answer to FOUND."""
+        members = [it.id for it in self._keeping.cluster.members()]
+        reply = self._founding.be_asked(now_s(), founder, self._keeping.keeper.voters, members)
+        self._wake.set()
+        return wire.dump_json(reply._asdict())
+
+
+def _parse_reply(body: bytes) -> BootstrapReply:
+    told = wire.parse_json(body, dict)
+    lists = [told.get(field) for field in ("voters", "members")]
+    if type(told.get("is_promised")) is not bool or not all(
+        isinstance(them, list) and all(isinstance(it, str) for it in them) for them in lists
+    ):
+        raise errors.ProtocolError("an answer to FOUND has a promise, voters and members")
+    return BootstrapReply(told["is_promised"], tuple(told["voters"]), tuple(told["members"]))
+
+
+# --- news on the wire --------------------------------------------------------------------------------
+
+def format_news(news: RaftEvent) -> bytes:
+    """The answer to LEARN: a line of JSON, and then commands, or the rows of a page."""
+    page = news.page
+    head = {"clerk": news.leader, "page": page and (page.after, page.up_to, page.of[:5])}
+    later = {
+        "history": page and page.of.hash and page.of[5:], "sender": news.sender, "leader_term": news.leader_term,
+        "digest": news.digest,
+    }
+    line = json.dumps(head | {name: value for name, value in later.items() if value}).encode("ascii") + b"\n"
+    return line + (to_wire(news.recent) if news.recent else wire.dump_json([row.to_wire() for row in news.rows]))
+
+
+def parse_news(body: bytes) -> RaftEvent:
+    """Raises ProtocolError."""
+    line, _, rest = body.partition(b"\n")
+    head = wire.parse_json(line, dict)
+    news = RaftEvent(leader=head.get("clerk", ""), sender=head.get("sender", ""), leader_term=head.get("leader_term", 0))
+    if list(map(type, news[3:6])) != [str, str, int]:
+        raise errors.ProtocolError("an answer to LEARN names the leader, its sender and a term")
+    if head.get("page") is not None:
+        rows = [Row.from_wire(row) for row in wire.parse_json(rest, list)]
+        return news._replace(page=_page(head["page"], head.get("history", [])), rows=rows, digest=head.get("digest"))
+    message = from_wire(rest) if rest else None
+    if not isinstance(message, AppendEntries | None):
+        raise errors.ProtocolError("an answer to LEARN has commands")
+    return news._replace(recent=message)
+
+
+def _page(page: Any, history: Any) -> SnapshotChunk:
+    with contextlib.suppress(TypeError, ValueError):
+        after, up_to, level = page
+        if all(type(number) is int and number >= 0 for number in (after, up_to)):
+            return SnapshotChunk(after, up_to, level_from_wire([*level, *history]))
+    raise errors.ProtocolError("an answer to LEARN says of what its page is")

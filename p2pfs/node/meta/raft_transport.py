@@ -1,0 +1,117 @@
+"""Carries Raft messages between nodes, as KEEP requests and their replies."""
+
+from __future__ import annotations
+
+import collections
+import logging
+from collections.abc import Callable
+from typing import TypeVar
+
+from p2pfs import errors, green
+from p2pfs.core.raft.messages import AppendEntries, Message, RequestVote, from_wire, to_wire
+from p2pfs.node.members.cluster import Cluster
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+SEND_S = 2.0
+"""For one message to a voter, and its reply."""
+MAX_QUEUED = 32
+"""Messages to a voter that does not answer; they may be lost, for what matters is sent again."""
+POLL_S = 0.1
+
+
+class Transport:
+    """For one voter id: a node that gets a new id gets a new transport, so no reply is taken for the other's."""
+
+    def __init__(self, id: str, cluster: Cluster, group: green.Group, deliver: Callable[[str, Message], None]) -> None:
+        """`deliver` gets each message that arrives, with its sender."""
+        self._id = id
+        self._cluster = cluster
+        self._group = group
+        self._deliver = deliver
+        self._queues: dict[str, collections.deque[Message]] = {}
+        self._replies: dict[str, tuple[green.Event, list[Message]]] = {}
+        """By voter: its request that waits for this node's next message to it."""
+
+    @property
+    def is_idle(self) -> bool:
+        """No message waits to be sent."""
+        return not any(self._queues.values())
+
+    def send(self, receiver: str, message: Message) -> None:
+        """Does not block."""
+        waiting = self._replies.get(receiver)
+        if waiting is not None and not waiting[1]:
+            waiting[1].append(message)
+            waiting[0].set()
+            return
+        queue = self._queues.get(receiver)
+        if queue is None:
+            queue = self._queues[receiver] = collections.deque(maxlen=MAX_QUEUED)
+            self._group.spawn(f"send-{receiver}", self._drain, receiver, queue)
+        queue.append(message)
+
+    def _drain(self, receiver: str, queue: collections.deque[Message]) -> None:
+        green.sleep(0)
+        try:
+            while queue:
+                if reply := self._request(receiver, to_wire(queue.popleft())):
+                    self._deliver(receiver, from_wire(reply))
+        except errors.P2pfsError as error:
+            log.debug("voter %s: %s", receiver, error)
+        finally:
+            del self._queues[receiver]
+
+    def _request(self, receiver: str, body: bytes) -> bytes:
+        peer = self._cluster.peer(member_of(receiver))
+        with green.deadline(SEND_S, f"a Raft message to {peer.member.name}"):
+            return peer.call("ledger", lambda it: it.request("KEEP", self._id, receiver, body=body))
+
+    def receive(self, sender: str, receiver: str, body: bytes) -> bytes:
+        """The reply to KEEP. A candidate that does not know which ledger is here names the member alone."""
+        message = from_wire(body)
+        if receiver not in (self._id, f"{self._cluster.id}/"):
+            return b""  # to a ledger that was here before
+        is_there, replies = self._replies[sender] = green.Event(), []
+        try:
+            self._deliver(sender, message)
+            if isinstance(message, (AppendEntries, RequestVote)):
+                is_there.wait(SEND_S / 2)
+        finally:
+            if self._replies.get(sender) == (is_there, replies):
+                del self._replies[sender]
+        return to_wire(replies[0]) if replies else b""
+
+
+def member_of(voter: str) -> str:
+    """The member id in a voter's id."""
+    return voter.partition("/")[0]
+
+
+class Abandoned(errors.Unreachable):
+    """A call was given up before its reply."""
+
+
+def call_while(group: green.Group, is_wanted: Callable[[], bool], call: Callable[[], T]) -> T:
+    """What `call` returns or raises. Raises Abandoned once it is not wanted: a frozen node sends no error."""
+    results: list[T] = []
+    failures: list[Exception] = []
+
+    def run() -> None:
+        try:
+            results.append(call())
+        except Exception as error:  # noqa: BLE001  raised again below
+            failures.append(error)
+
+    task = group.spawn("call", run)
+    try:
+        while not green.wait([task], POLL_S):
+            if not is_wanted():
+                raise Abandoned("the leader changed before it answered")
+    finally:
+        green.end_all([task])
+    if not results:
+        raise failures[0] if failures else errors.Interrupted("the node is stopping")
+    return results[0]

@@ -1,0 +1,206 @@
+"""Assembles the parts that replicate the ledger, and offers what operators can see of them and do with them."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from p2pfs import errors, green
+from p2pfs.core.health import Problem
+from p2pfs.core.meta.ledger import Change
+from p2pfs.core.raft.status import RaftStatus
+from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.peer import Peer
+from p2pfs.node.meta.conflict_reports import LedgerReports
+from p2pfs.node.meta.ledger_checks import ASK_S, LedgerChecks, ask_raft
+from p2pfs.node.meta.proposer import CLERK_S, FRESH_S, Proposer, check_quota, loss_text
+from p2pfs.node.meta.raft_cluster import RaftCluster
+from p2pfs.node.meta.raft_node import RaftNode, now_s
+from p2pfs.node.meta.raft_transport import member_of
+
+LOCATE_S = 0.3
+TRANSFER_S = 8.0
+SYNC_S = CLERK_S + FRESH_S + ASK_S
+POLL_S = 0.05
+
+
+class ReplicatedLedger:
+    """One for each node. Raises Refused, NoSpace."""
+
+    def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float) -> None:
+        self._cluster = cluster
+        self.keeping = RaftNode(data_dir / "ledger.sqlite", cluster)
+        self.circle = RaftCluster(self.keeping, out_after_s)
+        self.desk = Proposer(self.keeping, self.circle.find, self._why_no_leader)
+        self.checks = LedgerChecks(self.keeping)
+        self._reports = LedgerReports(self.keeping, self.desk, self.checks)
+
+    def start(self) -> None:
+        """Join the Raft group."""
+        for part in (self.keeping, self.circle, self.checks, self._reports):
+            part.start()
+        self.keeping.group.loop("locate", self._locate_leader)
+
+    def stop(self) -> None:
+        """Hand over leadership, and close the files."""
+        self.checks.abort()
+        try:
+            self.keeping.stop()
+        finally:
+            self.checks.close()
+
+    def _locate_leader(self) -> float:
+        """A node that does not vote has no election timeout, and a frozen leader sends it no error."""
+        self.desk.leader_is_silent.wait()
+        self.desk.leader_is_silent.clear()
+        if self.keeping.id not in (voters := self.keeping.keeper.voters):
+            for answer in self.checks.ask_all(map(member_of, voters), {}, LOCATE_S).values():
+                if answer.get("level") is not None:
+                    self.circle.note_leader(str(answer.get("voter")))
+        return POLL_S
+
+    # --- what operators see --------------------------------------------------------------------------
+
+    def status(self) -> RaftStatus:
+        """Does not block."""
+        keeping, keeper = self.keeping, self.keeping.keeper
+        can_vote = keeping.id in keeper.voters and keeping.is_whole and not keeping.write_error
+        voters, term = tuple(map(member_of, keeper.voters)), max(keeper.term, keeper.level.term)
+        return RaftStatus(member_of(keeper.clerk), voters, term, keeping.whole_up_to, can_vote)
+
+    def problems(self) -> list[Problem]:
+        """Does not block."""
+        return list(self._problems()) if self.keeping.keeper.voters else []
+
+    def _problems(self) -> Iterator[Problem]:
+        keeping, keeper, name = self.keeping, self.keeping.keeper, self.keeping.name
+        if trouble := self.desk.loss or self._why_no_leader():
+            yield Problem("at-risk", trouble)
+        elif not keeping.is_whole or self._reports.is_pending:
+            yield Problem("degraded", f"{name} is rebuilding its copy of the ledger; garbage collection waits for it")
+        elif not keeper.clerk:
+            yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election")
+        elif keeping.id not in keeper.voters and self._cluster.id in map(member_of, keeper.voters):
+            yield Problem("degraded", f"{name} was restored or repaired, and does not vote until it has caught up")
+        if count := keeping.ledger.alerts.conflicts:
+            yield Problem("degraded", (
+                f"{count:,} acknowledged change{'' if count == 1 else 's'} to buckets came from a history that was "
+                "discarded; see `p2pfs-cli ledger conflicts`, then run `p2pfs-cli ledger restore` or `ledger discard`"
+            ))
+        if keeping.write_error:
+            yield Problem("at-risk", f"{name} cannot write its ledger ({keeping.write_error}); look at its disk")
+        elif keeping.is_disk_full:
+            yield Problem("degraded", f"the disk of {name} is full, and its ledger lives on a reserve; make room")
+        elif self.checks.copy_error:
+            yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.copy_error}")
+
+    def _why_no_leader(self) -> str:
+        if self.circle.is_all_lost and self.keeping.keeper.is_partial and not self.keeping.keeper.clerk:
+            return self.circle.trouble or loss_text([self.keeping.name])
+        return self.circle.trouble
+
+    # --- other members -------------------------------------------------------------------------------
+
+    def describe(self, request: dict[str, Any]) -> dict[str, object]:
+        """The answer to RAFT."""
+        keeping, answer = self.keeping, dict[str, object]()
+        if isinstance(member := request.get("transfer_to"), str):
+            self._transfer(member)
+        if type(seq := request.get("seq")) is int:
+            keeping.wait_for(seq, ASK_S / 2)
+            answer["digest"] = keeping.digest_at(seq)
+        if request.get("sync"):
+            self.desk.sync()
+        keeper = keeping.keeper
+        return answer | {
+            "voter": keeping.id, "leader": keeper.clerk, "is_pending": self._reports.is_pending,
+            "level": None if keeper.reading(now_s()) is None else keeper.level,
+        }
+
+    def _pending_members(self) -> list[str]:
+        """The names of those that may know of changes that the ledger does not have, or do not answer."""
+        others = [member.id for member in self._cluster.members() if member.id != self._cluster.id]
+        answers = self.checks.ask_all(others, {"sync": True}, SYNC_S)
+        pending = [id for id in others if id not in answers or answers[id].get("is_pending")]
+        return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reports.is_pending]
+
+    def check_collectable(self) -> None:
+        """Raises P2pfsError unless this node's table has everything that any member's ledger refers to."""
+        if trouble := self.desk.loss or self._why_no_leader():
+            raise errors.Unready(trouble)
+        self.desk.refresh()
+        if self.keeping.keeper.voters:
+            if pending := self._pending_members():
+                raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
+            self.desk.refresh()  # for what they have just reported
+
+    # --- what operators do ---------------------------------------------------------------------------
+
+    def scrub(self) -> None:
+        """Verify this node's copy and compare it with the others. What is wrong is repaired in the background."""
+        with contextlib.suppress(errors.Unready):
+            self.checks.verify()
+            self.checks.compare_digests()
+
+    def prepare_import(self) -> None:
+        """Make sure that there is a ledger to import into, even if the previous one was lost."""
+        self.circle.need()
+        keeping = self.keeping
+        if keeping.level.patched and not keeping.keeper.clerk:
+            keeping.make_partial()
+        self.circle.may_start_over = True
+        try:
+            self.desk.sync()
+        finally:
+            self.circle.may_start_over = False
+
+    def accept_loss(self) -> bool:
+        """Open the buckets with the rows that there are, and let garbage collection go on. False: nothing was lost."""
+        if not self.keeping.keeper.voters:
+            return False
+        self.prepare_import()
+        end = time.monotonic() + SYNC_S
+        while pending := self._pending_members():
+            if time.monotonic() > end:
+                raise errors.Unready(f"{', '.join(pending)} may have more of the ledger: start or `forget` it first")
+            green.sleep(LOCATE_S)
+        self.desk.sync()
+        incidents = self.keeping.ledger.alerts.incidents
+        if incidents:
+            check_quota(self.desk.submit([Change(tuple((row.place, None) for row in incidents))])[0])
+            self.desk.sync()
+        return bool(incidents)
+
+    def transfer_leadership(self, member: str = "") -> str:
+        """Make that member the leader, or the best other voter. Returns who leads. Raises Refused, Unready."""
+        if not self.keeping.keeper.voters:
+            raise errors.Refused("there is no Raft leader: no bucket or access key was ever created")
+
+        def ask(leader: Peer) -> str:
+            try:
+                return member_of(str(ask_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
+            except errors.UnknownVerb:
+                raise errors.Refused(f"the leader, {leader.member.name}, runs an older version: restart it") from None
+
+        return self.desk.with_leader(lambda: self._transfer(member), ask)
+
+    def _transfer(self, member: str) -> str:
+        keeping, keeper = self.keeping, self.keeping.keeper
+        self.desk.newest()  # raises unless this node leads
+        if member == self._cluster.id:
+            return member
+        voters = keeper.responsive_voters(now_s())
+        target = next((voter for voter in voters if member in ("", member_of(voter))), None)
+        if target is None:
+            names = self._cluster.names(map(member_of, voters)) or "none"
+            raise errors.Refused(f"only another voter that answers can become the leader; these are: {names}")
+        keeping.note(keeper.transfer(now_s(), target))
+        end = time.monotonic() + TRANSFER_S
+        while keeper.clerk != target:
+            if time.monotonic() > end:
+                raise errors.Refused(f"{self._cluster.name_of(member_of(target))} did not take over; try again")
+            green.sleep(POLL_S)
+        return member_of(target)

@@ -1,0 +1,172 @@
+"""What a user calls a thing (REF) to the CID that it means: a CID, a pin's name, or an object's in a bucket."""
+
+from __future__ import annotations
+
+import contextlib
+import shlex
+import time
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.cid import CID, begins_with_cid
+from p2pfs.core.meta.buckets import SCHEME, may_be_bucket, split_name, value_of
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.meta.pins import Pin
+from p2pfs.node.meta import versions
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.catalog import ReplicatedCatalog
+from p2pfs.node.meta.objects import Objects
+from p2pfs.node.transfer.fetch import Fetcher
+
+
+class Found(NamedTuple):
+    """A resolved REF."""
+
+    cid: CID
+    pin: Pin | None
+    """The pin that was named, when the REF names one and goes no deeper."""
+    path: tuple[bytes, ...]
+    """What was followed inside the root."""
+    trail: tuple[CID, ...] = ()
+    """The root, and what each name on the path led to."""
+    place: RowKey | None = None
+    """Where the ledger has it, when it is an object."""
+
+
+class Resolver:
+    """What REFs mean by now, whatever node it was that heard of them first."""
+
+    def __init__(
+        self, pinning: ReplicatedCatalog, fetcher: Fetcher, levelling: AntiEntropy, objects: Objects, grace_s: float
+    ) -> None:
+        """`grace_s`: for so long `restore` can bring back what was removed."""
+        self._pinning = pinning
+        self._fetcher = fetcher
+        self._levelling = levelling
+        self._objects = objects
+        self._grace_s = grace_s
+
+    def find(self, ref: str) -> Found:
+        """As `resolve`; what no pin is called may be an object: `BUCKET/KEY`, or `s3://BUCKET/KEY` for that alone.
+
+        The other members are asked before a name is said to be none.
+        """
+        if ref.startswith(SCHEME):
+            try:
+                row = self._objects.find(*split_name(ref))
+            except (errors.NotFound, errors.Unready) as error:
+                return self.pin_without_bucket(ref, error)
+            return _found(ref, row)
+        try:
+            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+        except errors.NotFound:
+            if begins_with_cid(ref):
+                raise
+        found = self._perhaps_object(ref)
+        if found is not None:
+            return _found(ref, found)
+        self._levelling.catch_up()
+        try:
+            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+        except errors.NotFound:
+            was_pin = versions.restorable_until(self._pinning, ref, self._grace_s) is not None
+            if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
+                return _found(ref, None)
+            raise
+
+    def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> Found:
+        """What `s3://BUCKET/...` means as a pin's name, as versions without buckets allowed it.
+
+        `error` came of asking for the bucket. It is raised if this node knows of that bucket, or of no such pin.
+        """
+        if self._objects.has_bucket(split_name(ref)[0]):
+            raise error
+        with contextlib.suppress(errors.NotFound):
+            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+        self._levelling.catch_up()
+        try:
+            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+        except errors.NotFound:
+            if isinstance(error, errors.NotFound) and _way_back(ref.split("/"), self._pinning, self._grace_s):
+                raise
+        raise error
+
+    def _perhaps_object(self, ref: str) -> Row | None:
+        """None, too, where nobody can know, if there is no such bucket as far as this node has heard."""
+        bucket, key = split_name(ref)
+        if not may_be_bucket(bucket):
+            return None
+        try:
+            return self._objects.find(bucket, key)
+        except errors.NotFound:
+            return None
+        except errors.Unready:
+            if self._objects.has_bucket(bucket):
+                raise
+            return None
+
+
+def _found(ref: str, row: Row | None) -> Found:
+    if row is None:
+        bucket = SCHEME + split_name(ref)[0]
+        raise errors.NotFound(f"{ref!r}: there is no such object; p2pfs-cli ls {bucket} lists those of the bucket")
+    cid = CID.parse(value_of(row)["cid"])
+    return Found(cid, None, (), (cid,), row.place)
+
+
+def resolve(ref: str, pinning: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> Found:
+    """The CID behind `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (newest pin of the name).
+
+    Raises NotFound, which says how to undo a removal of the last `grace_s`; UsageError, and what reading a directory on
+    the path raises.
+    """
+    if not ref:
+        raise errors.UsageError("an empty REF; give a CID, a pin's name, sha256:HEX or CID/path")
+    if ref.startswith("sha256:"):
+        return _by_sha256(ref.removeprefix("sha256:").lower(), pinning)
+    head, *rest = ref.removeprefix("ipfs://").removeprefix("/ipfs/").split("/")
+    try:
+        # Before any name: whatever somebody called something, a CID means the bytes that it is the hash of.
+        cid = CID.parse(head)
+    except errors.BadCid as error:
+        named = pinning.run(pinning.catalog.find_name, ref)
+        if named:
+            return Found(named.cid, named, (), (named.cid,))
+        cid, rest = _by_name_and_path(ref, pinning, grace_s, error)
+    path = tuple(part.encode("utf-8", "surrogateescape") for part in rest if part)
+    trail = tuple(dag.trail(fetcher.branch, cid, path))
+    return Found(trail[-1], None, path, trail)
+
+
+def _by_name_and_path(ref: str, pinning: ReplicatedCatalog, grace_s: float, error: errors.BadCid) -> tuple[CID, list[str]]:
+    # Names may hold slashes themselves: the longest name that is pinned wins.
+    parts = ref.split("/")
+    for count in range(len(parts) - 1, 0, -1):
+        pin = pinning.run(pinning.catalog.find_name, "/".join(parts[:count]))
+        if pin:
+            return pin.cid, parts[count:]
+    if way_back := _way_back(parts, pinning, grace_s):
+        raise errors.NotFound(f"{ref!r}: no pin has this name any more; {way_back}")
+    raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
+
+
+def _way_back(parts: list[str], pinning: ReplicatedCatalog, grace_s: float) -> str | None:
+    """How to restore what had the name, or what was above the path."""
+    for count in range(len(parts), 0, -1):
+        name = "/".join(parts[:count])
+        until_s = versions.restorable_until(pinning, name, grace_s)
+        if until_s is not None:
+            # People in several time zones may ask one node.
+            date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until_s))
+            return f"until {date} this brings it back: p2pfs-cli restore {shlex.quote(name)}"
+    return None
+
+
+def _by_sha256(digest: str, pinning: ReplicatedCatalog) -> Found:
+    if len(digest) != 64 or set(digest) - set("0123456789abcdef"):
+        raise errors.UsageError(f"sha256:{digest[:80]}: 64 hex digits are wanted, as sha256sum prints them")
+    pin = pinning.run(pinning.catalog.find_sha256, digest)
+    if pin is None:
+        raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
+    return Found(pin.cid, pin, (), (pin.cid,))

@@ -1,0 +1,80 @@
+"""Watching this node's disk: how much room it has, whether it is there and takes anything. All members hear of it."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+
+from p2pfs import errors, green
+from p2pfs.config import Config
+from p2pfs.core.swim.membership import Membership
+from p2pfs.node.transfer.local_store import LocalStore
+
+log = logging.getLogger(__name__)
+
+LOOK_S = 5.0
+HANG_S = 50.0
+"""A disk that does not answer for so long counts as failed until it does."""
+
+
+class DiskMonitor:
+    """What this node's row in the membership says of its disk.
+
+    One that fails keeps its shards for `out_after`, as a member that is away does; then the node's weight in placement
+    is 0 until the disk is back. What can be read of it is read all the same.
+    """
+
+    def __init__(
+        self, local: LocalStore, membership: Membership, config: Callable[[], Config],
+        on_other_disk: Callable[[errors.P2pfsError], None],
+    ) -> None:
+        """`on_other_disk`: another data directory is in the place of the one that the node has open."""
+        self._local = local
+        self._membership = membership
+        self._config = config
+        self._on_other_disk = on_other_disk
+        self._group = green.Group("watch")
+        self._look: green.Greenlet | None = None
+        self._fault = ""
+        self._free_bytes = 0
+        self._failed_at: float | None = None
+
+    def start(self) -> None:
+        """Begin."""
+        self._group.loop("disk", self._step)
+
+    def stop(self) -> None:
+        """End."""
+        self._group.close()
+
+    def _step(self) -> float:
+        if self._look is None or self._look.dead:
+            self._look = self._group.spawn("look", self._look_at_disk)
+        green.wait([self._look], HANG_S)
+        self._tell(self._fault if self._look.dead else "it does not answer", time.monotonic())
+        return LOOK_S
+
+    def _look_at_disk(self) -> None:
+        store = self._local.store
+        try:
+            self._fault = self._local.run(store.fault)
+            if not self._fault:
+                self._free_bytes = self._local.run(store.free_bytes)
+        except errors.Unready as error:
+            self._on_other_disk(error)
+        except errors.P2pfsError as error:
+            self._fault = str(error)
+
+    def _tell(self, fault: str, now: float) -> None:
+        config, me = self._config(), self._membership.me
+        if fault and not me.fault:
+            self._failed_at = now
+            log.error("the disk of %s fails: %s; nothing is stored here until it is back", config.node.data_dir, fault)
+        elif me.fault and not fault:
+            self._failed_at = None
+            log.warning("the disk of %s is back", config.node.data_dir)
+        failed_s = 0.0 if self._failed_at is None else now - self._failed_at
+        self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s))
+        is_out = self._failed_at is not None and failed_s >= config.repair.out_after
+        self._membership.update_self(capacity=0.0 if is_out else config.node.capacity)

@@ -1,0 +1,166 @@
+"""A file or a stream is cut into the leaves of a `FileIngest`."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+
+from p2pfs import errors, metrics
+from p2pfs.core.ipld.balanced import Link
+from p2pfs.core.ipld.chunker import Cutter
+from p2pfs.core.ipld.directory import show
+from p2pfs.node.transfer.buffers import Buffers
+from p2pfs.node.transfer.leaves import FileIngest
+from p2pfs.sparse import hole_bytes
+from p2pfs.store.blocks.jobs import cuts_from
+from p2pfs.tree import Unread, hides_bytes, is_same, read_steadily
+
+
+def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:
+    """All leaves of an open regular file.
+
+    Raises Refused for anything else, when it changes meanwhile, and when its size is not known. `path` is what it is
+    called in what is stored, for messages.
+    """
+    before = os.fstat(fd)
+    _add_bytes(file, fd, path, before.st_size)
+    if not is_same(before, os.fstat(fd)):
+        raise errors.Refused(f"{show(path)} was changed while it was read; store it again")
+
+
+def add_live_descriptor(
+    new_file: Callable[[os.stat_result], FileIngest], fd: int, path: bytes
+) -> tuple[Link, str | None, bool]:
+    """As `add_descriptor`, of a file that others may write to: its link, its SHA-256, and whether it was ever so.
+
+    `new_file` begins it, given what the system said of it before. Raises Unread when it cannot be read, also not at the
+    second try: it may have been cut off in the middle.
+    """
+    file: FileIngest | None = None
+    found = os.fstat(fd)
+
+    def read(size: int) -> tuple[Link, str | None]:
+        nonlocal found
+        found = os.fstat(fd)
+        return again(size)
+
+    def again(size: int) -> tuple[Link, str | None]:
+        nonlocal file
+        if file is not None:
+            file.drop()
+        file = new_file(found)
+        try:
+            _add_bytes(file, fd, path, size)
+        except Unread:
+            file.drop()
+            file = None
+            raise
+        return file.finish()
+
+    try:
+        (link, sha256), is_steady = read_steadily(fd, read, again)
+    except Unread:
+        (link, sha256), is_steady = read_steadily(fd, read, again)
+    return link, sha256, is_steady
+
+
+def _add_bytes(file: FileIngest, fd: int, path: bytes, size: int) -> None:
+    """So many bytes of a regular file, once they are placed."""
+    profile = file.ingest.profile
+    file.read_here = metrics.traffic("local", "STORE")
+    found = os.fstat(fd)
+    if not stat.S_ISREG(found.st_mode):
+        raise errors.Refused(f"{show(path)} is no regular file; send what it gives as a stream")
+    # A native job: a file system that goes to the network for an empty file would hold up everybody.
+    if not size and file.ingest.local.run(_hides_bytes, fd, path):
+        raise Unread(f"the system says that {show(path)} is empty, and it is not; send it as a stream")
+    if profile.is_fixed or size <= profile.min_leaf_bytes:
+        _add_fixed(file, fd, size, found.st_blocks * 512 < size)
+    else:
+        _add_by_content(file, fd, size)
+    file.wait()
+
+
+def _hides_bytes(fd: int, path: bytes) -> bool:
+    try:
+        return hides_bytes(fd, 0)
+    except OSError as error:
+        raise Unread(f"{show(path)} cannot be read: {error.strerror}") from error
+
+
+def _add_fixed(file: FileIngest, fd: int, size: int, is_sparse: bool) -> None:
+    ingest, leaf_bytes = file.ingest, file.ingest.profile.chunk_bytes
+    offset, is_first = 0, True
+    while offset < size or is_first:
+        zeros = ingest.local.run(hole_bytes, fd, offset) // leaf_bytes if is_sparse else 0
+        length = min(leaf_bytes, size - offset)
+        file.add(ingest.buffer(), length, (fd, offset))
+        offset, is_first = offset + length, False
+        if zeros > 1:
+            file.repeat_zeros(zeros - 1)
+            offset += (zeros - 1) * leaf_bytes
+
+
+def _add_by_content(file: FileIngest, fd: int, size: int) -> None:
+    """A buffer is filled and searched for cuts in one native job, and then is that of the leaf at its start.
+
+    The other leaves that were found in it are read again, each in its own job as those of a fixed size are: that costs
+    a copy from the page cache, and all of them are hashed and written side by side while the next window is searched.
+    """
+    ingest = file.ingest
+    cutter = Cutter(ingest.profile)
+    offset = 0
+    while offset < size:
+        window = ingest.buffer()
+        count = min(len(window), size - offset)
+        try:
+            first, *others = ingest.local.run(cuts_from, fd, offset, window[:count], cutter, offset + count == size)
+        except errors.Refused as error:
+            ingest.buffers.give(window)
+            file.wait()
+            raise Unread(str(error)) from error
+        except BaseException:
+            ingest.buffers.give(window)
+            raise
+        file.add(window, first)
+        offset += first
+        for length in others:
+            file.add(ingest.buffer(), length, (fd, offset))
+            offset += length
+
+
+def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffers) -> None:
+    """All leaves of a stream; `read` puts some bytes into a view and returns how many, 0 at the end.
+
+    What arrives gathers in a buffer of those whose pace a client sets; only a whole leaf takes one of ours.
+    """
+    ingest = file.ingest
+    cutter = Cutter(ingest.profile)
+
+    def cuts(window: memoryview, is_end: bool) -> list[int]:
+        return cutter.cuts(window, is_end) if ingest.profile.is_fixed else ingest.local.run(cutter.cuts, window, is_end)
+
+    view = paced.take()
+    try:
+        filled, is_end = 0, False
+        while not is_end or filled:
+            while not is_end and filled < cutter.window_bytes:
+                count = read(view[filled : cutter.window_bytes])
+                filled += count
+                is_end = count == 0
+            done = 0
+            for length in cuts(view[:filled], is_end):
+                leaf = ingest.buffer()
+                if length == filled:
+                    leaf, view = view, leaf  # the pools exchange a buffer, which saves the copy
+                else:
+                    leaf[:length] = view[done : done + length]
+                file.add(leaf, length)
+                done += length
+            view[: filled - done] = view[done:filled]
+            filled -= done
+    finally:
+        paced.give(view)
+    if not file.size:
+        file.add(ingest.buffer(), 0)

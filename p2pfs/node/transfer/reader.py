@@ -1,0 +1,323 @@
+"""READ, FETCH, LIST, STAT, EXPORT: roots go out, each block verified before a byte of it is delivered.
+
+Blocks are fetched ahead in a window. Whoever delivers in order takes buffers without waiting while it holds others,
+so that many readers share the buffers without waiting for each other in a circle.
+"""
+
+from __future__ import annotations
+
+import collections
+import math
+import os
+import time
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from p2pfs import errors, green, metrics
+from p2pfs.core.ipld import car, dag
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import of_zeros
+from p2pfs.node.transfer.buffers import BufferPool, Buffers
+from p2pfs.node.transfer.fetch import Fetcher
+from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.progress import Work
+from p2pfs.node.transfer.read_ahead import Fetched, ReadAhead
+from p2pfs.node.transfer.write_behind import WriteBehind
+from p2pfs.store.blocks.jobs import deliver, is_there, write_range
+from p2pfs.store.blocks.reflink import may_share
+
+AHEAD = 8
+"""Blocks fetched ahead by one reader that delivers in order."""
+TOGETHER = 2
+"""So many of them are begun at once: two threads hash in the time of one."""
+AT_ONCE = 12
+"""Blocks fetched at once into a file."""
+HOLES_AT_ONCE = 1024
+"""So many zero blocks are passed over before others have their turn."""
+
+
+class Transfer(Work):
+    """How far a file is that is fetched; a failure ends it early."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.size: int | None = None
+        self.bytes = 0
+        self.kept_bytes = 0
+        """Bytes that were there already, and right."""
+        self.can_share = False
+        """A block was shared with the file: both are on one file system that can."""
+
+
+class Reader:
+    """Reads roots through a fetcher."""
+
+    def __init__(self, local: LocalStore, fetcher: Fetcher, buffers: BufferPool, paced: BufferPool) -> None:
+        self._local = local
+        self._fetcher = fetcher
+        self._buffers = buffers
+        self._paced = paced
+        self._group = green.Group("read")
+        self._readers: set[ReadAhead] = set()
+        paced.on_want = self._shed
+
+    def block(self, cid: CID, view: memoryview) -> int:
+        """As the fetcher's, and counted as something that a client reads."""
+        begin = time.monotonic()
+        length = self._fetcher.block(cid, view)
+        _count_read(begin)
+        return length
+
+    # --- in order ------------------------------------------------------------------------------------
+
+    def in_order(self, cids: Iterable[CID], whose: str | None = None) -> Iterator[tuple[CID, memoryview]]:
+        """The verified blocks of these CIDs, in their order. A view is valid until the next one is asked for.
+
+        `whose` is for `BufferPool.of`.
+        """
+        ahead = ReadAhead(cids, self._paced.of(whose))
+        self._readers.add(ahead)
+        try:
+            while True:
+                self._fill(ahead)
+                if not ahead.waiting:
+                    return
+                cid, fetched = ahead.waiting[0]
+                fetched.done.wait()
+                outcome = fetched.outcome[0]
+                if isinstance(outcome, BaseException):
+                    raise outcome
+                with fetched.view[:outcome] as data:
+                    ahead.paused_at = time.monotonic()
+                    yield cid, data
+                    ahead.paused_at = math.inf
+                ahead.waiting.popleft()
+                ahead.buffers.give(fetched.view)
+        finally:
+            self._readers.discard(ahead)
+            self._give_back(ahead.buffers, [fetched for _, fetched in ahead.waiting])
+
+    def _fill(self, ahead: ReadAhead) -> None:
+        if len(ahead.waiting) > AHEAD - TOGETHER:
+            return
+        while len(ahead.waiting) < AHEAD:
+            view = ahead.buffers.try_take() if ahead.waiting else ahead.buffers.take()
+            if view is None:
+                return
+            try:
+                cid = ahead.next()
+            except BaseException:
+                ahead.buffers.give(view)
+                raise
+            if cid is None:
+                ahead.buffers.give(view)
+                return
+            fetched = Fetched(view, green.Event(), [])
+            self._group.spawn("ahead", self._fetch, cid, fetched)
+            ahead.waiting.append((cid, fetched))
+
+    def _shed(self, wanted: Buffers) -> None:
+        """Somebody waits for a buffer of these: readers that have some of them and pause keep one each."""
+        for ahead in self._readers:
+            if wanted is ahead.buffers or wanted is self._paced:
+                self._give_back(ahead.buffers, ahead.shed(time.monotonic()))
+
+    def _give_back(self, buffers: Buffers, blocks: list[Fetched]) -> None:
+        for fetched in blocks:
+            # The greenlet still writes into the buffer until it is done: only then may it be used again.
+            self._group.spawn("give-back", self._give_one_back, buffers, fetched)
+
+    def _fetch(self, cid: CID, fetched: Fetched) -> None:
+        try:
+            fetched.outcome.append(self.block(cid, fetched.view))
+        except errors.P2pfsError as error:
+            fetched.outcome.append(error)
+        finally:
+            if not fetched.outcome:
+                fetched.outcome.append(errors.Interrupted(f"{cid}: reading was ended"))
+            fetched.done.set()
+
+    @staticmethod
+    def _give_one_back(buffers: Buffers, fetched: Fetched) -> None:
+        fetched.done.wait()
+        buffers.give(fetched.view)
+
+    # --- files ---------------------------------------------------------------------------------------
+
+    def file_size(self, cid: CID) -> int:
+        """Bytes of a file. Raises UsageError for a directory, Malformed for what is neither."""
+        if cid.is_leaf:
+            with self._buffers.buffer() as view:
+                return self._fetcher.block(cid, view)
+        block = self._fetcher.branch(cid)
+        if dag.kind(cid, block) == "directory":
+            raise errors.UsageError(f"{cid} is a directory; name a file inside it, or get the whole of it")
+        return dag.file_size(cid, block)
+
+    def stream(self, cid: CID, start: int, stop: int, whose: str | None = None) -> Iterator[memoryview]:
+        """The bytes of a file from `start` to before `stop`, in pieces; only the blocks that they are in are read."""
+        spans: collections.deque[dag.Span] = collections.deque()
+
+        def leaves() -> Iterator[CID]:
+            for span in dag.spans(self._fetcher.branch, cid, start, stop):
+                spans.append(span)
+                yield span.cid
+
+        for _, block in self.in_order(leaves(), whose):
+            yield dag.span_payload(spans.popleft(), block)
+
+    def fetch_into(self, cid: CID, fd: int, transfer: Transfer) -> None:
+        """Make a descriptor's file equal to a file of the store.
+
+        Raises what reading raises; the file is then incomplete, and calling again completes it.
+        """
+        if cid.is_leaf:
+            self._fetch_leaf_into(cid, fd, transfer)
+            return
+        transfer.size = self.file_size(cid)
+        was = os.fstat(fd).st_size
+        self._local.run(os.ftruncate, fd, transfer.size)
+        slots = green.Semaphore(AT_ONCE)
+        group = green.Group("fetch-into", transfer.fail)
+        behind = WriteBehind(self._local, fd, transfer.size)
+        holes = 0
+
+        def write(span: dag.Span, view: memoryview) -> int:
+            try:
+                return self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer)
+            finally:
+                self._buffers.give(view)  # before a flush, which may take long
+
+        def leaf(span: dag.Span, view: memoryview) -> None:
+            try:
+                behind.wrote(write(span, view))
+            except errors.P2pfsError as error:
+                transfer.fail("leaf", error)
+            finally:
+                slots.release()
+
+        try:
+            for span in dag.spans(self._fetcher.branch, cid, 0, transfer.size):
+                if span.offset >= was and _is_zero_leaf(span):
+                    # The file was just made as long as this by ftruncate(2): it is a hole already.
+                    transfer.bytes += span.length
+                    holes += 1
+                    if not holes % HOLES_AT_ONCE:
+                        green.sleep(0)
+                    continue
+                while not slots.acquire(timeout=1.0):
+                    transfer.check()
+                transfer.check()
+                group.spawn("leaf", leaf, span, self._buffers.take(check=transfer.check))
+            while len(group):
+                group.join(1.0)
+                transfer.check()
+        finally:
+            group.close()
+        transfer.check()
+
+    def _fetch_span_into(
+        self, span: dag.Span, fd: int, may_be_there: bool, view: memoryview, transfer: Transfer
+    ) -> int:
+        """Returns the bytes that it wrote: none of what was there, or is shared."""
+        # The kernel lets one writer at a time into a file; to take turns here saves little, and the get takes longer.
+        # Only whole raw leaves can be compared where they lie; anything else is fetched again.
+        if may_be_there and span.cid.codec == RAW and not span.cid.is_identity:
+            with view[: span.length] as scratch:
+                if self._local.run(is_there, fd, span.offset, scratch, span.cid.multihash):
+                    transfer.kept_bytes += span.length
+                    transfer.bytes += span.length
+                    return 0
+        is_shared = transfer.can_share and self._share(span, fd, view)
+        if not is_shared:
+            length = self.block(span.cid, view)
+            with view[:length] as block, dag.span_payload(span, block) as data:
+                if len(data) != length or span.cid.is_identity:
+                    self._local.run(write_range, fd, span.offset, data)
+                elif self._local.run(deliver, self._local.store, span.cid.multihash, data, fd, span.offset):
+                    is_shared = transfer.can_share = True
+        transfer.bytes += span.length
+        metrics.traffic("local", "FETCH").sent_bytes += span.length
+        return 0 if is_shared else span.length
+
+    def _share(self, span: dag.Span, fd: int, view: memoryview) -> bool:
+        """Verify a leaf of this disk and share it with the file, by one job. False: it takes the usual way."""
+        if span.cid.codec != RAW or span.cid.is_identity or not may_share(span.offset, span.length):
+            return False
+        begin = time.monotonic()
+        with view[: span.length] as scratch:
+            is_shared = len(scratch) == span.length and self._local.run(
+                self._local.store.lend, span.cid.multihash, fd, span.offset, scratch
+            )
+        if is_shared:
+            _count_read(begin)
+        return is_shared
+
+    def _fetch_leaf_into(self, cid: CID, fd: int, transfer: Transfer) -> None:
+        with self._buffers.buffer() as view:
+            length = self.block(cid, view)
+            with view[:length] as data:
+                if cid.is_identity:
+                    self._local.run(write_range, fd, 0, data)
+                else:
+                    self._local.run(deliver, self._local.store, cid.multihash, data, fd, 0)
+        self._local.run(os.ftruncate, fd, length)
+        transfer.size = transfer.bytes = length
+        metrics.traffic("local", "FETCH").sent_bytes += length
+
+    # --- directories and figures ---------------------------------------------------------------------
+
+    def entry(self, cid: CID) -> dict[str, Any]:
+        """What a CID stands for, as `dag.describe` has it."""
+        if cid.is_leaf:
+            return {"type": "file", "size": self.file_size(cid)}
+        return dag.describe(cid, self._fetcher.branch(cid))
+
+    def entries(self, cid: CID) -> Iterator[dict[str, Any]]:
+        """Entries of a directory, one after the other. Raises UsageError when it is none."""
+        for entry in dag.entries(self._fetcher.branch, cid):
+            row = {"name": entry.name.decode("utf-8", "surrogateescape"), "cid": str(entry.cid)}
+            if entry.cid.is_leaf and entry.tsize:
+                # A leaf is a file of its own length, which its link claims: nothing is fetched to list it.
+                yield {**row, "type": "file", "size": entry.tsize}
+            else:
+                yield {**row, **self.entry(entry.cid)}
+
+    def figures(self, root: CID) -> tuple[int, int]:
+        """(number, bytes) of the distinct blocks below a root; a leaf counts as long as the link to it says."""
+        blocks = total = 0
+        for visit in self.walk(root):
+            blocks += 1
+            total += visit.size
+        return blocks, total
+
+    def leaf_bytes(self, root: CID) -> int:
+        """Bytes of the distinct leaves below a root: about what the files of a directory have together."""
+        return sum(visit.size for visit in self.walk(root) if not visit.is_branch)
+
+    def walk(self, root: CID) -> Iterator[dag.Visit]:
+        """Every block below a root, depth first, each once."""
+        return dag.walk(self._fetcher.branch, root, self.file_size(root) if root.is_leaf else 0)
+
+    def export(self, root: CID, whose: str | None = None) -> Iterator[bytes | memoryview]:
+        """A CARv1 of everything below a root, depth first, each block once."""
+        yield car.header([root])
+        cids = (visit.cid for visit in dag.walk(self._fetcher.branch, root))
+        for cid, block in self.in_order(cids, whose):
+            yield car.frame(cid, block)
+            yield block
+
+    def close(self) -> None:
+        """End what is still running."""
+        self._group.close()
+
+
+def _count_read(begin: float) -> None:
+    metrics.READ_SECONDS.inc(time.monotonic() - begin)
+    metrics.BLOCKS_READ.inc()
+
+
+def _is_zero_leaf(span: dag.Span) -> bool:
+    # All but the last leaf of a hole have their profile's greatest length, a power of two: few hashes to know.
+    is_full = not span.length & (span.length - 1)
+    return is_full and span.cid.codec == RAW and span.cid.multihash == of_zeros(span.cid.multihash[0], span.length)

@@ -1,0 +1,1 @@
+"""The block store: one file for each block, in sharded directories."""

@@ -1,0 +1,425 @@
+"""Blocks as files (see `layout` for where they lie).
+
+Durability follows the order write, fsync of the file, rename, fsync of the folder; a block counts after the
+last of them. Small blocks take these steps together (`put_many`); many of them are made durable by a log (`recent`).
+A crash leaves files in `temp` at most, which the next start removes, and the log, whose blocks it puts again. Nothing
+is cached: what `ls` shows is what there is.
+
+All changes to one block are made by one thread at a time (`changes`); other blocks do not wait for it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import itertools
+import os
+import stat
+from collections.abc import Callable, Iterator, Sequence
+from typing import TypeVar
+
+from p2pfs import errors
+from p2pfs.core.ipld.multihash import Multihash, matches, shard_of
+from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
+from p2pfs.store import layout
+from p2pfs.store.blocks import blockfile, direct_io, folders
+from p2pfs.store.blocks.base import Outcome, Seen, Usage, check_block, check_buffer
+from p2pfs.store.blocks.block_locks import BlockLocks
+from p2pfs.store.blocks.blockfile import ABSENT, NewFile
+from p2pfs.store.blocks.mount_check import MountCheck
+from p2pfs.store.blocks.quarantine import Quarantine
+from p2pfs.store.blocks.recount import Recount
+from p2pfs.store.blocks.reflink import Clone, Reflinks, may_share, share
+from p2pfs.store.blocks.space import Space
+from p2pfs.store.blocks.wal import MIN_BLOCKS, WriteAheadLog
+from p2pfs.store.datadir import LIMIT_ADVICE, disk_error, sync_file
+
+T = TypeVar("T")
+_NOT_THE_FILES_FAULT = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+
+
+class DiskStore:
+    """A `BlockStore` (the contract is there) in a data directory that this process holds the lock of."""
+
+    def __init__(
+        self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
+        is_direct: bool = True,
+    ) -> None:
+        """Open, or lay out, the store. Sizes in bytes, max_size None for no limit. `is_direct`: see `direct`.
+
+        Raises NoSpace, Busy, Refused.
+        """
+        self._data_dir = os.path.abspath(data_dir)
+        self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
+        self._temp = os.path.join(self._data_dir, layout.TEMP)
+        self._numbers = itertools.count()
+        self._changes = BlockLocks()
+        self._is_direct = is_direct
+        self._rereads = direct_io.Rereads()
+        try:
+            is_new = not os.path.exists(self._blocks)
+            folders.prepare(self._data_dir)
+            self._mounted = MountCheck(self._data_dir)
+            self._shards = folders.ShardFolders(self._blocks)
+            self._space = Space(self._data_dir, max_size, reserve_free, is_new)
+            self._quarantine = Quarantine(self._data_dir, self._space, self._changes)
+            self._recount = Recount(self._space, self._changes, self._sizes, self._filled)
+            self._sharing = Reflinks()
+            self._recent = WriteAheadLog(os.path.join(self._data_dir, layout.RECENT), self._blocks)
+            if self._recent.is_left or (not is_new and not self._space.usage().is_exact):
+                is_whole = self._put_again()
+                # After an unclean stop: a block may have got its name without its folder having been synced. From now
+                # on `has` says that it is here, so it has to be.
+                self._shards.sync_all()
+                if is_whole:
+                    self._recent.clear()
+        except OSError as error:
+            raise disk_error(f"cannot open the block store {self._data_dir}", error) from error
+
+    def _put_again(self) -> bool:
+        """Blocks that were durable by a log alone; False when the disk does not take all of them."""
+        is_whole, scratch = True, memoryview(bytearray(MAX_SMALL))
+        for block, data in self._recent.left():
+            found = blockfile.look(path := self._path(block))
+            if found is not None and stat.S_ISREG(found.st_mode):
+                with open(path, "rb", buffering=0) as file:
+                    length = blockfile.read(file.fileno(), scratch)
+                if length == len(data) and scratch[:length] == data:
+                    if not self._shards.has_full_sync:
+                        sync_file(path)
+                    continue
+                os.unlink(path)
+            new = NewFile(path, f"{self._temp}/0/{next(self._numbers)}", data)
+            blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # by `sync_all`
+            is_whole &= new.error is None
+        return is_whole
+
+    def _path(self, block: Multihash) -> str:
+        name = layout.block_name(block)
+        return f"{self._blocks}/{name[:3]}/{name}"
+
+    # --- looking -------------------------------------------------------------------------------------
+
+    def has(self, block: Multihash, renew: bool = False) -> bool:
+        """See `BlockStore.has`. One system call."""
+        return self._look_at(block, blockfile.renew if renew else os.stat) is not None
+
+    def seen(self, block: Multihash) -> Seen | None:
+        """See `BlockStore.seen`. One system call. What is no file is no block."""
+        found = self._look_at(block, os.stat)
+        if found is None or not stat.S_ISREG(found.st_mode):
+            return None
+        return Seen(found.st_size, blockfile.token(found.st_mtime_ns))
+
+    def _look_at(self, block: Multihash, look: Callable[[str], T]) -> T | None:
+        path, shard = self._path(block), shard_of(block)
+        while True:
+            mark = self._changes.mark(shard)
+            try:
+                found = look(path)
+            except ABSENT:
+                return None
+            except OSError as error:
+                raise disk_error(f"cannot look at {path}", error) from error
+            # A file whose folder is not synced yet is no durable block; one that a removal had looked at
+            # before it was renewed is about to go. Both are changing, or were and have left their mark.
+            if self._changes.is_changing(block):
+                return None
+            if self._changes.mark(shard) is mark:
+                return found
+
+    def size(self, block: Multihash) -> int:
+        """See `BlockStore.size`."""
+        found = _look(self._path(block))
+        if found is None:
+            raise _not_found(block)
+        return found.st_size
+
+    def read(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.read`."""
+        check_buffer(into)
+        path = self._path(block)
+        inode = None
+        try:
+            # Not blocking: a FIFO in place of a block must not stop the thread.
+            fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+            try:
+                found = os.fstat(fd)
+                length = self._read_file(block, fd, found.st_size, into[:MAX_BLOCK])
+                # A FIFO gives no bytes, which is what an empty block is.
+                if length is not None and stat.S_ISREG(found.st_mode) and matches(block, into[:length]):
+                    return length
+                inode, why = found.st_ino, "its bytes do not have the hash that names it"
+            finally:
+                os.close(fd)
+        except ABSENT:
+            raise _not_found(block) from None
+        except OSError as error:
+            if error.errno in _NOT_THE_FILES_FAULT:
+                raise disk_error(f"cannot read {path}", error) from error
+            why = f"it cannot be read: {error.strerror}"
+        raise self._quarantine.condemn(block, path, inode, why)
+
+    def read_unchecked(self, block: Multihash, into: memoryview) -> int:
+        """See `BlockStore.read_unchecked`."""
+        check_buffer(into)
+        with contextlib.suppress(OSError):
+            fd = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
+            try:
+                length = self._read_file(block, fd, os.fstat(fd).st_size, into[:MAX_BLOCK])
+            finally:
+                os.close(fd)
+            if length:
+                return length
+        return self.read(block, into)  # which knows what is wrong, if anything is
+
+    def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
+        is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._rereads.is_again(block)
+        return blockfile.read(fd, into, direct_io.read(fd, into[:size]) if is_direct else 0)
+
+    def iterate(self, shard: int) -> Iterator[Multihash]:
+        """See `BlockStore.iterate`."""
+        yield from filter(None, map(layout.parse_name, sorted(self._list(shard))))
+
+    def _list(self, shard: int) -> list[str]:
+        """The names in a shard's folder that may be those of its blocks."""
+        folder = layout.SHARD_FOLDERS[shard]
+        path = os.path.join(self._blocks, folder)
+        try:
+            return [name for name in os.listdir(path) if name.startswith(folder)]
+        except ABSENT:
+            return []
+        except OSError as error:
+            raise disk_error(f"cannot list {path}", error) from error
+
+    def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
+        """See `BlockStore.lend`."""
+        try:
+            source = os.open(self._path(block), os.O_RDONLY | os.O_NONBLOCK)
+        except OSError:
+            return False
+        try:
+            size = os.fstat(source).st_size
+            is_right = scratch is None or (
+                size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
+            )
+            return is_right and may_share(offset, size) and share(source, 0, size, fd, offset)
+        except OSError:  # `read` will tell what is wrong
+            return False
+        finally:
+            os.close(source)
+
+    # --- changing ------------------------------------------------------------------------------------
+
+    def part_of(self, fd: int, offset: int, size: int) -> Clone | None:
+        """See `BlockStore.part_of`."""
+        number = next(self._numbers)
+        try:
+            return self._sharing.clone(fd, offset, size, f"{self._temp}/{number % len(layout.TEMP_FOLDERS):x}/{number}")
+        except OSError:  # `put` will tell what is wrong
+            return None
+
+    def put(
+        self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
+    ) -> int | None:
+        """See `BlockStore.put`."""
+        (outcome,) = self.put_many([(block, data)], is_verified, clone)
+        if isinstance(outcome, errors.P2pfsError):
+            raise outcome
+        return outcome
+
+    def put_many(
+        self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None
+    ) -> list[Outcome]:
+        """See `BlockStore.put_many`; `clone` is that of a single block."""
+        if self._space.needs_count:
+            self._recount.run_first()
+        # It might fill the disk that the mount point is on.
+        gone = None if self._mounted.is_there else errors.NoSpace(f"{self._data_dir} is not mounted any more")
+        outcomes: list[Outcome] = [_refusal(block, data, is_verified) or gone for block, data in blocks]
+        left = [number for number, refusal in enumerate(outcomes) if refusal is None]
+        while left:
+            # What comes twice comes for two: the second finds it here, and renews it, so that neither takes it back
+            # from the other.
+            now = {blocks[number][0]: number for number in reversed(left)}
+            with self._changes.of_all(now):
+                written = self._write_absent({block: blocks[number][1] for block, number in now.items()}, clone)
+            for block, number in now.items():
+                outcomes[number] = written[block]
+            left = [number for number in left if now[blocks[number][0]] != number]
+        return outcomes
+
+    def _write_absent(self, blocks: dict[Multihash, memoryview], clone: Clone | None) -> dict[Multihash, Outcome]:
+        """Write those of these blocks that are not here. Only within a change of all of them."""
+        outcomes: dict[Multihash, Outcome] = {}
+        files: dict[Multihash, NewFile] = {}
+        try:
+            for block, data in blocks.items():
+                outcome = self._new_file(block, data, clone)
+                if isinstance(outcome, NewFile):
+                    files[block] = outcome
+                else:
+                    outcomes[block] = outcome
+            with self._hold({block: blocks[block] for block in files}) as is_durable:
+                blockfile.write_files(list(files.values()), self._shards, is_durable)
+            for block in list(files):
+                outcomes[block] = self._settle(block, files.pop(block))
+            return outcomes
+        finally:
+            for file in files.values():
+                self._space.release(file.size)
+
+    def _hold(self, blocks: dict[Multihash, memoryview]) -> contextlib.AbstractContextManager[bool]:
+        """Make them durable by a log, if they are small and many; false: each needs a sync of its own."""
+        is_worth_it = len(blocks) >= MIN_BLOCKS and max(map(len, blocks.values())) <= MAX_SMALL
+        if is_worth_it and self._shards.has_full_sync:  # nothing else could make their files durable later
+            return self._recent.holding(blocks.items())
+        return contextlib.nullcontext(False)
+
+    def _new_file(
+        self, block: Multihash, data: memoryview, clone: Clone | None
+    ) -> NewFile | errors.NoSpace | None:
+        """The file to write, with room reserved for it; None when the block is here, and young now."""
+        path = self._path(block)
+        try:
+            if self._is_whole(path, shard_of(block), len(data)):
+                return None
+            self._space.reserve(len(data))
+        except errors.NoSpace as refusal:
+            return refusal
+        except OSError as error:
+            return self._cannot_write(path, error)
+        temp = f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._numbers)}"
+        return NewFile(path, temp, data, clone, self._is_direct)
+
+    def _settle(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
+        if file.error is None:
+            self._space.keep(shard_of(block), file.size)
+            return file.token
+        self._space.release(file.size)
+        return self._cannot_write(file.path, file.error)
+
+    def _cannot_write(self, path: str, error: OSError) -> errors.NoSpace:
+        # Whatever the reason is, this disk takes no block now, and the writer has to find another.
+        self._mounted.is_in_doubt = True
+        is_limit = error.errno in (errno.EMFILE, errno.ENFILE)
+        advice = LIMIT_ADVICE if is_limit else "look at the disk, its permissions and the kernel's log"
+        return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
+
+    def _is_whole(self, path: str, shard: int, size: int) -> bool:
+        """Renew the block if it is here. What is in its place and cannot be it goes to quarantine."""
+        try:
+            blockfile.renew(path)
+            found = os.stat(path)
+        except ABSENT:
+            return False
+        if stat.S_ISREG(found.st_mode) and found.st_size == size:
+            return True
+        self._quarantine.take(path, shard)
+        return False
+
+    def discard(self, block: Multihash, token: int) -> bool:
+        """See `BlockStore.discard`."""
+        return self._remove(block, token)
+
+    def delete(self, block: Multihash) -> bool:
+        """See `BlockStore.delete`."""
+        return self._remove(block, None)
+
+    def _remove(self, block: Multihash, token: int | None) -> bool:
+        path = self._path(block)
+        try:
+            with self._changes.of(block) as shard:
+                found = os.stat(path)
+                if token is not None and found.st_mtime_ns != token:
+                    return False
+                if not stat.S_ISREG(found.st_mode):
+                    self._quarantine.take(path, shard)
+                    return True
+                os.unlink(path)
+                self._space.remove(shard, found.st_size)
+                return True
+        except ABSENT:
+            return False
+        except OSError as error:
+            raise disk_error(f"cannot remove {path}", error) from error
+
+    # --- figures -------------------------------------------------------------------------------------
+
+    @property
+    def needs_count(self) -> bool:
+        """See `BlockStore.needs_count`: after an unclean stop, with a `max_size`."""
+        return self._space.needs_count
+
+    def usage(self) -> Usage:
+        """See `BlockStore.usage`."""
+        return self._space.usage()
+
+    def free_bytes(self) -> int:
+        """See `BlockStore.free_bytes`."""
+        try:
+            return self._space.free_bytes()
+        except OSError as error:
+            raise disk_error(f"cannot look at the disk of {self._data_dir}", error) from error
+
+    def fault(self) -> str:
+        """See `BlockStore.fault`."""
+        return self._mounted.fault()
+
+    def set_limits(self, max_size: int | None, reserve_free: int) -> None:
+        """See `BlockStore.set_limits`."""
+        self._space.set_limits(max_size, reserve_free)
+
+    def recount(self) -> Usage:
+        """See `BlockStore.recount`. Takes seconds for a million blocks; run it once after a start."""
+        self._recount.run()
+        return self._space.usage()
+
+    def stop_counting(self) -> None:
+        """See `BlockStore.stop_counting`."""
+        self._recount.stop()
+
+    def _filled(self) -> set[int]:
+        """The shards that have a folder."""
+        try:
+            names = set(os.listdir(self._blocks))
+        except OSError as error:
+            raise disk_error(f"cannot list {self._blocks}", error) from error
+        return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names}
+
+    def _sizes(self, shard: int) -> Iterator[int]:
+        """Of the blocks of a shard, in bytes."""
+        for block in self.iterate(shard):
+            found = _look(self._path(block))
+            if found and stat.S_ISREG(found.st_mode):
+                yield found.st_size
+
+    def quarantined(self) -> int:
+        """See `BlockStore.quarantined`."""
+        return self._quarantine.count()
+
+    def close(self) -> None:
+        """See `BlockStore.close`. Keeps the figures, so that the next start knows them."""
+        if self._mounted.is_there:
+            self._recent.close()
+            self._space.save()
+
+
+def _refusal(block: Multihash, data: memoryview, is_verified: bool) -> errors.P2pfsError | None:
+    try:
+        layout.block_name(block)
+        check_block(block, data, is_verified)
+    except errors.P2pfsError as error:
+        return error
+    return None
+
+
+def _look(path: str) -> os.stat_result | None:
+    try:
+        return blockfile.look(path)
+    except OSError as error:
+        raise disk_error(f"cannot look at {path}", error) from error
+
+
+def _not_found(block: Multihash) -> errors.NotFound:
+    return errors.NotFound(f"block {layout.block_name(block)} is not on this disk")

@@ -1,0 +1,165 @@
+"""Jobs of one block each, for native threads: everything that a block needs while no greenlet has to run.
+
+Between two greenlet switches a block is read, hashed and written here in one go; the GIL is released for nearly all
+of it. Buffers come from the caller and stay the caller's.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections.abc import Callable, Sequence
+from typing import NamedTuple, Protocol
+
+from p2pfs import errors
+from p2pfs.core.ipld.chunker import Cutter
+from p2pfs.core.ipld.directory import show
+from p2pfs.core.ipld.multihash import Multihash, multihash, of_zeros
+from p2pfs.core.protocol.block_batch import weight
+from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL
+from p2pfs.sparse import is_hole
+from p2pfs.store.blocks.base import BlockStore
+
+ZEROS = memoryview(bytes(MAX_BLOCK))
+
+
+class Taken(NamedTuple):
+    """What became of a leaf: its name, and its fate on this disk."""
+
+    block: Multihash
+    is_local: bool
+    """It is durable on this disk."""
+    token: int | None
+    """Its age token when it is new here (`BlockStore.put`)."""
+    refusal: errors.NoSpace | None
+    """Why it should be on this disk and is not."""
+
+
+class Put(Protocol):
+    """`BlockStore.put`, or a node's way to it."""
+
+    def __call__(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
+        """See there."""
+
+
+class BlockSink(Protocol):
+    """What a leaf is kept by: a `BlockStore`, or a node's way to one."""
+
+    def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
+        """See `BlockStore.put`."""
+
+
+def read_range(fd: int, offset: int, view: memoryview) -> None:
+    """Fill the view from a file. Raises Refused when the file has become shorter than it was, or cannot be read."""
+    done = 0
+    while done < len(view):
+        try:
+            count = os.preadv(fd, [view[done:]], offset + done)
+        except OSError as error:
+            raise errors.Refused(f"{_name_of(fd)} cannot be read at byte {offset + done}: {error.strerror}") from error
+        if not count:
+            raise errors.Refused(
+                f"{_name_of(fd)} became shorter while it was read: nothing at byte {offset + done}; store it again"
+            )
+        done += count
+
+
+def _name_of(fd: int) -> str:
+    """What an open file is called: who gave it to us may have given thousands."""
+    return show(os.readlink(b"/proc/self/fd/%d" % fd))
+
+
+def write_range(fd: int, offset: int, view: memoryview) -> None:
+    """Write the whole view into a file. Raises NoSpace."""
+    done = 0
+    try:
+        while done < len(view):
+            done += os.pwritev(fd, [view[done:]], offset + done)
+    except OSError as error:
+        raise errors.NoSpace(f"cannot write the output file: {error.strerror}") from error
+
+
+def flush(fd: int, stays_cached: bool) -> None:
+    """Have what was written to a file on the disk. Raises NoSpace: the kernel tells of a failed write only once."""
+    try:
+        os.fdatasync(fd)
+        if not stays_cached:
+            os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+    except OSError as error:
+        raise errors.NoSpace(f"cannot write the output file: {error.strerror}") from error
+
+
+def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> bool:
+    """Have a whole block that was just verified in a file; True: shared with ours, not written. Raises NoSpace."""
+    is_shared = store.lend(block, fd, offset)
+    if not is_shared:
+        write_range(fd, offset, data)
+    return is_shared
+
+
+def take_leaf(store: BlockSink, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]) -> Taken:
+    """Hash a leaf; when it should be on this disk, make it durable."""
+    return _take(store.put, multihash(hash_code, view), view, is_mine)
+
+
+def _take(put: Put, block: Multihash, view: memoryview, is_mine: Callable[[Multihash], bool]) -> Taken:
+    if not is_mine(block):
+        return Taken(block, False, None, None)
+    try:
+        return Taken(block, True, put(block, view, is_verified=True), None)
+    except errors.NoSpace as refusal:
+        return Taken(block, False, None, refusal)
+
+
+def take_leaf_from(
+    fd: int, offset: int, store: BlockStore, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]
+) -> Taken:
+    """Read a leaf from a file, then as `take_leaf`. One in a hole is known: it is neither read nor hashed."""
+    if is_hole(fd, offset, len(view)):
+        view[:] = ZEROS[: len(view)]
+        return _take(store.put, of_zeros(hash_code, len(view)), view, is_mine)
+    clone = store.part_of(fd, offset, len(view))
+    if clone is None:
+        read_range(fd, offset, view)
+        return take_leaf(store, view, hash_code, is_mine)
+    try:
+        clone.read(view, read_range)
+        return _take(functools.partial(store.put, clone=clone), multihash(hash_code, view), view, is_mine)
+    finally:
+        clone.drop()
+
+
+def cuts_from(fd: int, offset: int, view: memoryview, cutter: Cutter, is_end: bool) -> list[int]:
+    """Fill the view from a file; the lengths of the leaves that begin there (`Cutter.cuts`)."""
+    read_range(fd, offset, view)
+    return cutter.cuts(view, is_end)
+
+
+def read_small(
+    store: BlockStore, blocks: Sequence[Multihash], scratch: memoryview
+) -> list[bytes | errors.P2pfsError]:
+    """The verified bytes of small blocks, or why not: NotFound, Corrupt; TooBig for one that is not small, and for all
+    that do not fit into one message any more."""
+    found: list[bytes | errors.P2pfsError] = []
+    left = MAX_MESSAGE
+    for block in blocks:
+        try:
+            length = store.read(block, scratch) if left > 0 else 0
+            left -= weight(length)
+            if left < 0 or length > MAX_SMALL:
+                raise errors.TooBig("not small, or no room for it in this message")
+            found.append(bytes(scratch[:length]))
+        except errors.P2pfsError as error:
+            found.append(error)
+    return found
+
+
+def is_there(fd: int, offset: int, view: memoryview, block: Multihash) -> bool:
+    """Does the file hold this very leaf at the offset already? Uses the view as scratch."""
+    if is_hole(fd, offset, len(view)):
+        return of_zeros(block[0], len(view)) == block
+    try:
+        read_range(fd, offset, view)
+    except errors.Refused:
+        return False
+    return multihash(block[0], view) == block

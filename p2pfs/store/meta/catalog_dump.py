@@ -1,0 +1,384 @@
+"""The catalog as text (`catalog.jsonl`), for a node that is alone with a broken database, and for people.
+
+One JSON object a line. The first is a header, `{"format": "p2pfs-catalog", "meta": {...}, "records": N, "version": 2,
+..., "whole": 1}`; N records follow as `core.meta.pins` writes them, tombstones among them, each with a checksum: the
+snapshot. Then, as a journal, each record that was merged since; where one could not be added, `whole` is 0 until the
+file is written anew. Whoever reads it merges all records in any order; the newest of each key holds anyway.
+
+The header's `state` is overwritten after each append. It shows a truncated file, and it tells at a start, without
+reading the records, whether file and database have the same content.
+
+These lines are not synced, since the database was. A second SQLite file would not do instead: what damages one, a bad
+disk or a hand that treats it as text, may damage the next.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import json
+import logging
+import os
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+import xxhash
+
+from p2pfs import errors
+from p2pfs.core.meta.pins import Pin
+from p2pfs.store.datadir import TEMP_ENDING, sync_folder
+from p2pfs.store.json_checksum import add_checksum, has_valid_checksum, parse_checked
+
+log = logging.getLogger(__name__)
+
+FORMAT = "p2pfs-catalog"
+VERSION = 2
+"""Version 1 had no journal and no `meta`; it is read as well."""
+_WHOLE, _NOT_WHOLE = b'"whole": 1}\n', b'"whole": 0}\n'
+"""How a header ends. One digit is overwritten where it lies: that takes no room, which may be what lacks."""
+MAX_LINE = 1024 * 1024
+"""Bytes of a line that is read; a record has at most some 8 KiB."""
+MAX_HEADER = 16 * 1024 * 1024
+"""The same of the first one: its notes take some 100 bytes for each member that this node ever compared with, and up to
+170 for each of the thousands that others may tell of."""
+_STATE = re.compile(rb'"state": "([0-9a-f]{16}) ([0-9a-f]{16}) ([0-9a-f]{32})", "whole": [01]}\n\Z')
+CHECKED_BYTES = 1024 * 1024
+"""Of one step of `CatalogJournal.check`."""
+SYNC_BYTES = 8 * 1024 * 1024
+"""A snapshot is synced each so often, so that its end does not take long."""
+
+
+class DumpState(NamedTuple):
+    """The file after the last write that left it equal to the catalog."""
+
+    size: int
+    """Bytes."""
+    lines: int
+    """Records."""
+    fingerprint: int
+    """Of the catalog, 128 bits."""
+
+    def encode(self) -> bytes:
+        """Always of the same length, so that it can be overwritten in place."""
+        return b"%016x %016x %032x" % self
+
+
+class Header(NamedTuple):
+    """The first line."""
+
+    meta: dict[str, str]
+    is_whole: bool
+    state: DumpState | None
+    """None in a file of an older version."""
+    state_offset: int
+
+
+class CatalogDump:
+    """A file of records that takes the place of the one at `path` when it is complete. Every call raises NoSpace."""
+
+    def __init__(self, path: Path, count: int, meta: Mapping[str, str]) -> None:
+        """`count`: how many records there are now; more may be added, of those that come meanwhile."""
+        self._path = path
+        self._temporary = path.with_name(path.name + TEMP_ENDING)
+        self.lines = 0
+        """Records that were added."""
+        self._unsynced = 0
+        with self._errors():
+            self._file = open(self._temporary, "wb")  # noqa: SIM115  closed by close()
+            self._state_offset = _state_offset(self._file.write(_header(count, meta)))
+
+    def add(self, pins: Iterable[Pin]) -> None:
+        """Add records."""
+        with self._errors():
+            for pin in pins:
+                self._unsynced += self._file.write(_line(pin))
+                self.lines += 1
+            if self._unsynced > SYNC_BYTES:
+                self._sync()
+
+    def _sync(self) -> None:
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        self._unsynced = 0
+
+    def finish(self, fingerprint: int = 0) -> DumpState:
+        """Replace the other file. Durable on return. `fingerprint`: of the catalog whose records were added."""
+        with self._errors():
+            state = DumpState(self._file.tell(), self.lines, fingerprint)
+            self._file.seek(self._state_offset)
+            self._file.write(state.encode())
+            self._sync()
+            os.replace(self._temporary, self._path)
+            sync_folder(str(self._path.parent))
+            self._file.close()
+        return state
+
+    def close(self) -> None:
+        """Without `finish`, nothing is left of it."""
+        if not self._file.closed:
+            with contextlib.suppress(OSError):  # what was not written yet, on a full disk
+                self._file.close()
+            with contextlib.suppress(OSError):  # on a disk that is read-only by now; the next one overwrites it
+                self._temporary.unlink()
+
+    @contextlib.contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            raise errors.NoSpace(f"cannot write the catalog's snapshot {self._path}: {error.strerror}") from error
+
+
+def write_snapshot(path: Path, pins: Iterable[Pin], count: int, meta: Mapping[str, str] | None = None) -> None:
+    """Replace the file with these `count` records, or leave it as it was. Durable on return. Raises NoSpace."""
+    with contextlib.closing(CatalogDump(path, count, meta or {})) as snapshot:
+        snapshot.add(pins)
+        snapshot.finish()
+
+
+def _line(pin: Pin) -> bytes:
+    return add_checksum(pin.to_bytes()) + b"\n"
+
+
+def _header(count: int, meta: Mapping[str, str], ending: bytes = _WHOLE) -> bytes:
+    fields = {"format": FORMAT, "version": VERSION, "records": count, "meta": dict(meta)}
+    fixed = json.dumps(fields | {"meta_xxh3": _checksum(fields["meta"])}, sort_keys=True).encode("ascii")
+    return b'%s, "state": "%s", %s' % (fixed.removesuffix(b"}"), DumpState(0, 0, 0).encode(), ending)
+
+
+def _state_offset(header_bytes: int) -> int:
+    return header_bytes - len(DumpState(0, 0, 0).encode() + b'", ' + _WHOLE)
+
+
+def _checksum(meta: object) -> str:
+    return xxhash.xxh3_64_hexdigest(json.dumps(meta, sort_keys=True).encode("ascii"))
+
+
+def read_header(path: Path) -> Header | None:
+    """None when the file is missing, or its first line cannot be used."""
+    try:
+        with path.open("rb") as file:
+            return _parse_header(path, file.readline(MAX_HEADER), _reject)
+    except (OSError, errors.Malformed):
+        return None
+
+
+def _reject(problem: str) -> None:
+    raise errors.Malformed(problem)
+
+
+def current_state(path: Path, fingerprint: int) -> DumpState | None:
+    """The state of the file, if it was last written for a catalog with this fingerprint and has not changed in size."""
+    header = read_header(path)
+    if header is None or header.state is None or not header.is_whole:
+        return None
+    return header.state if (header.state.size, header.state.fingerprint) == (path.stat().st_size, fingerprint) else None
+
+
+def read_snapshot(
+    path: Path, on_bad: Callable[[str], None], on_meta: Callable[[dict[str, str]], None] = lambda meta: None
+) -> Iterator[Pin]:
+    """The records, in the order of the file; the header's `meta` is told before.
+
+    `on_bad` is told of each line that is damaged, and when some were never written or are cut off; the others still
+    count. A last line without an end, beyond the size in the header, is that of an interrupted write. Where the disk
+    fails, it is told so, and that is all there is. Raises NotFound without a file; Malformed when something else or of
+    a later version.
+    """
+    try:
+        fd = os.open(path, os.O_RDONLY)
+    except OSError as error:
+        raise errors.NotFound(f"no snapshot of the catalog: {path}: {error.strerror}") from error
+    with open(fd, "rb") as file:
+        lines = _lines(path, file, on_bad)
+        first = next(lines, b"")
+        header, size = _parse_header(path, first, on_bad), len(first)
+        on_meta(header.meta)
+        if not header.is_whole:
+            on_bad(f"{path}: some records could not be added to it")
+        for number, line in enumerate(lines, 2):
+            size += len(line)
+            try:
+                yield Pin.from_wire(parse_checked(line))
+            except (ValueError, RecursionError, errors.ProtocolError) as error:
+                if line.endswith(b"\n") or len(line) == MAX_LINE:
+                    on_bad(f"{path}, line {number}: {error}")
+                elif header.state is not None and size <= header.state.size:
+                    size -= len(line)
+        if header.state is not None and size < header.state.size:
+            on_bad(f"{path} is truncated: {size} of {header.state.size} bytes can be read")
+
+
+def _lines(path: Path, file: BinaryIO, on_bad: Callable[[str], None]) -> Iterator[bytes]:
+    most = MAX_HEADER
+    try:
+        while line := file.readline(most):
+            yield line
+            most = MAX_LINE
+    except OSError as error:
+        on_bad(f"{path} cannot be read to its end: {error.strerror}")
+
+
+def _parse_header(path: Path, line: bytes, on_bad: Callable[[str], None]) -> Header:
+    try:
+        header = json.loads(line)
+    except (ValueError, RecursionError):
+        header = None
+    if not isinstance(header, dict) or header.get("format") != FORMAT:
+        raise errors.Malformed(f"{path} is no snapshot of a catalog")
+    if header.get("version") not in (1, VERSION):
+        raise errors.Malformed(f"{path} has version {header.get('version')!a}; this p2pfs reads {VERSION}")
+    meta = header.get("meta", {})
+    texts = meta.items() if isinstance(meta, dict) else ()
+    notes = {key: value for key, value in texts if isinstance(value, str) and (key + value).isascii()}
+    if "meta_xxh3" in header and header["meta_xxh3"] != _checksum(notes):
+        on_bad(f"{path}, line 1: its checksum does not match")
+        notes = {}
+    found = _STATE.search(line)
+    state = DumpState(*(int(number, 16) for number in found.groups())) if found else None
+    return Header(notes, not line.endswith(_NOT_WHOLE), state, _state_offset(len(line)))
+
+
+class CatalogJournal:
+    """Appends to a snapshot. What is durable is the database: nothing is synced here, and no failure stops a merge."""
+
+    def __init__(self, path: Path, fingerprint: Callable[[], int]) -> None:
+        """`fingerprint`: that of the catalog, as it is when asked."""
+        self.path = path
+        self._fingerprint = fingerprint
+        state = current_state(path, fingerprint())
+        self.lines = state.lines if state else 0
+        """Records in the file; meaningful while it is current."""
+        self._size = state.size if state else 0
+        self.is_current = state is not None
+        """All that the catalog knows is in it; if not, it wants to be rewritten."""
+        self._fd: int | None = None
+        self._header: Header | None = None
+        """Of the open file."""
+        self._next: CatalogDump | None = None
+        """What is being written to replace it."""
+
+    def append(self, pins: Collection[Pin]) -> None:
+        """Add records, in one write. A failure is logged and makes the journal one that is not current, or whole."""
+        if self._next is not None:
+            try:
+                self._next.add(pins)
+            except errors.NoSpace as error:
+                log.warning("the catalog's journal is not written anew: %s", error)
+                self._abandon()
+        data = b"".join(map(_line, pins))
+        try:
+            fd = self._open()
+            before = os.fstat(fd)
+            if not before.st_nlink:
+                self._let_go()  # what is there now, or comes, is another file: that one lacks these records
+                raise OSError(errno.ENOENT, "it was removed")
+            if os.pwrite(fd, data, before.st_size) != len(data):
+                os.ftruncate(fd, before.st_size)
+                raise OSError(errno.ENOSPC, "the disk is full")
+            self.lines += len(pins)
+            self._write_state(fd, before.st_size, len(data))
+        except OSError as error:
+            if self.is_current:
+                log.error("the catalog's journal %s is not current: %s; it is written anew", self.path, error.strerror)
+            self.is_current = False
+            self._mark()
+
+    def _write_state(self, fd: int, size: int, appended: int) -> None:
+        """After an append to a file of `size` bytes. Raises OSError."""
+        if not self.is_current:
+            return
+        if self._header is None or size != self._size:
+            raise OSError(errno.EIO, "something else has changed it")
+        self._size += appended
+        os.pwrite(fd, DumpState(self._size, self.lines, self._fingerprint()).encode(), self._header.state_offset)
+
+    def check(self) -> Iterator[int]:
+        """Verify the file in steps, each a positive number; a damaged one is no longer current."""
+        if not self.is_current:
+            return
+        try:
+            if current_state(self.path, self._fingerprint()) is None:
+                raise OSError(errno.EIO, "its header or size is not as it was written")
+            with self.path.open("rb") as file:
+                file.readline(MAX_HEADER)
+                while lines := file.readlines(CHECKED_BYTES):
+                    if not all(map(has_valid_checksum, lines)):
+                        raise OSError(errno.EIO, "the checksum of a line does not match")
+                    yield len(lines)
+        except OSError as error:
+            log.error("the catalog's journal %s is damaged: %s; it is written anew", self.path, error.strerror)
+            self.spoil()
+
+    def _mark(self) -> None:
+        """Say in the file that it is not whole: read before it is written anew, it must not pass for it."""
+        try:
+            fd = self._open()
+            header = os.pread(fd, MAX_HEADER, 0).partition(b"\n")[0] + b"\n"
+            if header.endswith(_WHOLE):
+                os.pwrite(fd, _NOT_WHOLE, len(header) - len(_NOT_WHOLE))
+                os.fdatasync(fd)
+        except OSError as error:
+            log.error("the catalog's journal %s cannot be marked as not whole: %s", self.path, error.strerror)
+
+    def _open(self) -> int:
+        if self._fd is None:
+            self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
+            size = os.fstat(self._fd).st_size
+            if not size:
+                os.pwrite(self._fd, _header(0, {}, _NOT_WHOLE), 0)  # nobody knows what was in it
+            elif os.pread(self._fd, 1, size - 1) != b"\n":
+                os.pwrite(self._fd, b"\n", size)
+            self._header = read_header(self.path)
+        return self._fd
+
+    def rewrite(self, pages: Iterable[list[Pin]], count: int, meta: Mapping[str, str]) -> Iterator[int]:
+        """Make a snapshot of these records the file, a page at a time; what is appended meanwhile is in it, too.
+
+        Yields the number of records that are written; the file is replaced, durably, at the end. Raises NoSpace, and
+        the file is as it was. To begin again ends it, and so does `spoil`.
+        """
+        self._abandon()
+        mine = self._next = CatalogDump(self.path, count, meta)
+        try:
+            for page in pages:
+                if self._next is not mine:
+                    return
+                mine.add(page)
+                yield mine.lines
+            if self._next is mine:
+                self._size = mine.finish(self._fingerprint()).size
+                self._let_go()
+                self.lines, self.is_current = mine.lines, True
+        finally:
+            if self._next is mine:
+                self._abandon()
+
+    def spoil(self) -> None:
+        """It holds what the catalog no longer knows: it wants to be rewritten, from the beginning."""
+        self.is_current = False
+        self._abandon()
+
+    def _abandon(self) -> None:
+        if self._next is not None:
+            self._next.close()
+            self._next = None
+
+    def sync(self) -> None:
+        """Make what was appended durable. Raises NoSpace."""
+        try:
+            os.fsync(self._open())
+        except OSError as error:
+            raise errors.NoSpace(f"cannot sync the catalog's journal {self.path}: {error.strerror}") from error
+
+    def close(self) -> None:
+        """Nothing is appended any more."""
+        self._abandon()
+        self._let_go()
+
+    def _let_go(self) -> None:
+        if self._fd is not None:
+            os.close(self._fd)
+            self._fd = None

@@ -1,0 +1,344 @@
+"""Reading the catalog's records, and the notes beside them; what SQLite says when it cannot.
+
+Each record is compared with its digest, and each note with its copy, before it is returned.
+
+Blocking, plain Python, for one native thread at a time.
+"""
+
+# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+from __future__ import annotations
+
+import logging
+import sqlite3
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.hlc import stamp_of
+from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, bucket_of, record_digest
+from p2pfs.store.meta.catalog_schema import FAILURES, IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, catalog_error
+
+log = logging.getLogger(__name__)
+
+_PARTS = ("NOT removed", "removed")
+"""Each has an index by age."""
+CHECKED = 250
+"""Records of one step of `check`."""
+COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires"
+_ROW = f"{COLUMNS}, digest, {IS_HIDDEN_BY_EXPIRY}"
+"""What `_verified` takes, of a record called `row`."""
+_NEWEST_FIRST = "ORDER BY stamp DESC, cid, name LIMIT ?"
+_OF_NAME = "FROM pins AS other WHERE other.name = row.name AND NOT other.removed"
+_VERSIONS = f"""CASE
+    WHEN row.name NOT GLOB ? THEN 0
+    WHEN row.name = '' OR ? THEN 1
+    WHEN row.cid = (SELECT cid {_OF_NAME} ORDER BY stamp DESC LIMIT 1) THEN (SELECT count(*) {_OF_NAME})
+    ELSE 0 END"""
+"""Of a name whose newest pin this is; 0 for those that are not asked for."""
+_KEPT = "FROM pins WHERE name = :name AND removed AND (stamp >= :since OR expires >= :ms)"
+_GONE_VERSIONS = f"""SELECT CASE
+    WHEN :name != :pattern AND :name NOT GLOB :pattern THEN 0
+    WHEN :name = '' THEN 1
+    WHEN EXISTS (SELECT 1 FROM pins WHERE name = :name AND NOT removed) THEN 0
+    WHEN EXISTS (SELECT 1 {_KEPT} AND (created, stamp) > (:created, :stamp)) THEN 0
+    ELSE (SELECT count(*) {_KEPT}) END"""
+"""As _VERSIONS, of a name that no live pin has, for the tombstone of what was stored last."""
+
+
+class CatalogReader:
+    """The readable half of the catalog in `path`, which `Catalog` opens. Every call raises Corrupt on damage."""
+
+    _db: sqlite3.Connection
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.is_damaged = False
+        """A query found the file broken: only `begin_anew` helps."""
+
+    def oldest_removed(self) -> Pin | None:
+        """The oldest tombstone, of those that somebody wrote if there are any."""
+        written = self._select("removed AND expires IS NULL ORDER BY stamp LIMIT 1")
+        return next(iter(written or self._select("removed AND expires IS NOT NULL ORDER BY expires LIMIT 1")), None)
+
+    def pins(self, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
+        """A page of the live pins, newest first (by stamp, then CID and name); `after` is the last of the
+        page before.
+
+        Pins that change meanwhile move to the front: no page shows one twice, and none that stays is left
+        out.
+        """
+        return self._page("NOT removed", (), after, limit)
+
+    def named(self, name: str, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
+        """A page of the live pins of a name, newest first; `after` as for `pins`."""
+        return self._page("name = ? AND NOT removed", (name,), after, limit) if _is_text(name) else []
+
+    def look(
+        self, after: Pin | None, count: int, pattern: str = "*", is_each: bool = False
+    ) -> tuple[list[tuple[Pin, int]], Pin | None]:
+        """Of the next `count` live pins, newest first, those that are the newest of a name which the pattern fits.
+
+        Each with the number of that name's pins; what has no name stands for itself, and so does every pin with
+        `is_each`. Then the last one that was looked at, for `after`; None: there are no more. So no step takes long,
+        however few fit.
+        """
+        pattern = pattern.replace("[!", "[^")  # as shells write it, and SQLite does
+        where, args = _after("NOT removed", (), after)
+        query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {_NEWEST_FIRST}) AS row"
+        with self._errors():
+            rows = self._db.execute(query, (pattern, is_each, *args, count)).fetchall() if _is_text(pattern) else []
+            found = [(self._verified(row), row[-1]) for row in rows if row[-1]]
+            return found, self._verified(rows[-1]) if len(rows) == count else None
+
+    def names_from(self, start: str, limit: int) -> list[str]:
+        """Names of live pins that begin so, in their order: some, and the last one. So all begin as these do."""
+        if not _is_text(start):
+            return []
+        fitting = "FROM pins WHERE NOT removed AND name > '' AND name >= ? AND name < ? ORDER BY name"
+        names = start, f"{start}\U0010ffff"
+        with self._errors():
+            first = self._db.execute(f"SELECT DISTINCT name {fitting} LIMIT ?", (*names, limit)).fetchall()
+            last = self._db.execute(f"SELECT name {fitting} DESC LIMIT 1", names).fetchall()
+        found = [name for name, in dict.fromkeys(first + last)]
+        if not all(isinstance(name, str) and self.find_name(name) for name in found):
+            raise self._damage("an index has a name that no record has")
+        return found
+
+    def removed_since(
+        self, ms: int, after: Pin | None = None, limit: int = 1000, name: str | None = None
+    ) -> list[Pin]:
+        """A page of the tombstones that are such since `ms` or later, newest first; `after` as for `pins`.
+
+        Pins that were stored before, and have expired since, are on pages of their own behind the others. With a `name`
+        of that one only.
+        """
+        if name is not None and not _is_text(name):
+            return []
+        which, args = ("removed", ()) if name is None else ("removed AND name = ?", (name,))
+        since = stamp_of(ms)
+        if after is None or after.stamp >= since:
+            if page := self._page(f"{which} AND stamp >= ?", (*args, since), after, limit):
+                return page
+            after = None
+        return self._page(f"{which} AND stamp < ? AND expires >= ?", (*args, since, ms), after, limit)
+
+    def look_removed(
+        self, ms: int, after: Pin | None, count: int, pattern: str = "*"
+    ) -> tuple[list[tuple[Pin, int]], Pin | None]:
+        """As `look`, of the names that are gone: their versions that were removed at `ms` or later.
+
+        The order is that of `removed_since`. A name fits itself, too, whatever it means as a pattern.
+        """
+        page = self.removed_since(ms, after, count) if _is_text(pattern) else []
+        wish = {"pattern": pattern.replace("[!", "[^"), "ms": ms, "since": stamp_of(ms)}
+        with self._errors():
+            found = [
+                (pin, self._db.execute(
+                    _GONE_VERSIONS, {**wish, "name": pin.name, "created": pin.created, "stamp": pin.stamp}
+                ).fetchone()[0])
+                for pin in page
+            ]
+        return [(pin, versions) for pin, versions in found if versions], page[-1] if page else None
+
+    def _page(self, where: str, args: tuple[Any, ...], after: Pin | None, limit: int) -> list[Pin]:
+        where, args = _after(where, args, after)
+        return self._select(f"{where} {_NEWEST_FIRST}", *args, limit)
+
+    def record(self, key: Key) -> Pin | None:
+        """The record of a key, a tombstone too."""
+        return next(iter(self._select("cid = ? AND name = ?", key[0].encode(), key[1])), None)
+
+    def find_name(self, name: str) -> Pin | None:
+        """The newest live pin of that name."""
+        if not name or not _is_text(name):
+            return None
+        return next(iter(self._select("name = ? AND NOT removed ORDER BY stamp DESC LIMIT 1", name)), None)
+
+    def find_cid(self, cid: CID) -> list[Pin]:
+        """All live pins of a root, newest first."""
+        return self._select("cid = ? AND NOT removed ORDER BY stamp DESC, name", cid.encode())
+
+    def find_sha256(self, digest: str) -> Pin | None:
+        """The newest live pin of a file with that plain SHA-256, in lower-case hex."""
+        where = "sha256 = ? AND sha256 IS NOT NULL AND NOT removed ORDER BY stamp DESC LIMIT 1"
+        return next(iter(self._select(where, digest)), None)
+
+    def find_removed(self, *, cid: CID | None = None, name: str = "", sha256: str = "") -> list[Pin]:
+        """The tombstones of a root, or of a name, or of a file's SHA-256 (lower-case hex); newest first.
+
+        A SHA-256 is looked for in all tombstones: this is for the rare case that somebody wants one back.
+        """
+        order = "removed ORDER BY stamp DESC, cid, name"
+        if cid is not None:
+            return self._select(f"cid = ? AND {order}", cid.encode())
+        if sha256:
+            return self._select(f"sha256 = ? AND {order}", sha256)
+        return self._select(f"name = ? AND {order}", name) if name and _is_text(name) else []
+
+    def bucket(self, number: int) -> list[Pin]:
+        """All records of a bucket, tombstones among them, by CID and name."""
+        return self._select("bucket = ? ORDER BY cid, name", number)
+
+    def bucket_digests(self, number: int) -> set[bytes]:
+        """The digests of its records."""
+        with self._errors():
+            return {digest for (digest,) in self._db.execute("SELECT digest FROM pins WHERE bucket = ?", (number,))}
+
+    def pick(self, number: int, digests: Iterable[bytes]) -> list[Pin]:
+        """The records of a bucket that have these digests, as far as there are such."""
+        return [pin for digest in digests for pin in self._select("bucket = ? AND digest = ?", number, digest)]
+
+    def differences(self, number: int, theirs: set[bytes]) -> tuple[list[Pin], set[bytes]]:
+        """Of a bucket: the records whose digests are not among theirs, and those of theirs that no record has."""
+        ours = self.bucket_digests(number)
+        return self.pick(number, ours - theirs), theirs - ours
+
+    def newest_stamp(self) -> int:
+        """The largest stamp of any record, 0 without one: where the node's clock has to go on."""
+        newest = (self._select(f"{which} ORDER BY stamp DESC LIMIT 1") for which in _PARTS)
+        return max((pin.stamp for found in newest for pin in found), default=0)
+
+    def check(self) -> Iterator[int]:
+        """Verify every note and record, and that queries find them, in steps of some 10 ms, each a positive number.
+
+        All of them take 4 s of CPU time for 100,000 records; other calls may come between. A step raises Corrupt.
+        """
+        with self._errors():
+            self._db.execute("PRAGMA shrink_memory")  # cached pages would hide damage in the file
+        self._notes("TRUE")
+        last: tuple[Any, ...] = ()
+        while True:
+            page = f"SELECT * FROM pins WHERE {'(cid, name) > (?, ?)' if last else 'TRUE'} ORDER BY cid, name LIMIT ?"
+            with self._errors():
+                query = f"SELECT {_ROW}, bucket, {IS_HIDDEN} FROM ({page}) AS row"
+                rows = self._db.execute(query, (*last, CHECKED)).fetchall()
+            if not rows:
+                return self._check_count()
+            for row in rows:
+                pin = self._verified(row)
+                if row[-1] or row[-2] != bucket_of(pin.key) or row[:2] <= last:
+                    raise self._damage(f"an index lacks the record {pin.name!r}")
+                last = row[:2]
+            yield len(rows)
+
+    def _check_count(self) -> None:
+        """A record that is gone from the table is still in the indexes."""
+        with self._errors():
+            in_table, in_index = (
+                self._db.execute(f"SELECT count(cid) FROM pins INDEXED BY {index}").fetchone()[0]
+                for index in ("sqlite_autoindex_pins_1", "pins_by_bucket")
+            )
+        if in_table != in_index:
+            raise self._damage(f"the table has {in_table} records and an index {in_index}")
+
+    def _select(self, where: str, *args: Any) -> list[Pin]:
+        return list(self._each(where, *args))
+
+    def _each(self, where: str, *args: Any) -> Iterator[Pin]:
+        with self._errors():
+            yield from map(self._verified, self._db.execute(f"SELECT {_ROW} FROM pins AS row WHERE {where}", args))
+
+    def _verified(self, row: tuple[Any, ...]) -> Pin:
+        """The record in a row that begins with _ROW. Raises Corrupt."""
+        pin = _intact(row)
+        if pin is None or row[12]:
+            raise self._damage(f"the record {ascii(row[1])[:80]} is not as it was written")
+        return pin
+
+    def recall(self, key: str) -> str | None:
+        """What was remembered under the key."""
+        return self._notes("key = ?", key).get(key)
+
+    def recall_all(self, prefix: str) -> dict[str, str]:
+        """What was remembered under keys that begin so."""
+        return self._notes("substr(key, 1, ?) = ?", len(prefix), prefix)
+
+    def _notes(self, where: str, *args: Any) -> dict[str, str]:
+        with self._errors():
+            notes, copies = (
+                dict(self._db.execute(f"SELECT key, value FROM meta INDEXED BY {index} WHERE {where}", args))
+                for index in ("sqlite_autoindex_meta_1", "meta_copy")
+            )
+        if notes != copies:
+            raise self._damage("a note differs from its copy")
+        return notes
+
+    def remember(self, key: str, value: str) -> None:
+        """Keep a small text, durably, in the place of the one before. Raises NoSpace."""
+        self.remember_all({key: value})
+
+    def remember_all(self, notes: Mapping[str, str]) -> None:
+        """As `remember`, for all or none of them."""
+        with self._transaction():
+            self._db.executemany("INSERT OR REPLACE INTO meta VALUES (?, ?)", notes.items())
+
+    # --- SQLite -------------------------------------------------------------------------------------
+
+    @contextmanager
+    def _transaction(self) -> Iterator[None]:
+        with self._errors():
+            self._db.execute("BEGIN IMMEDIATE")
+            try:
+                yield
+                self._db.execute("COMMIT")
+            except BaseException:
+                if self._db.in_transaction:
+                    self._db.execute("ROLLBACK")
+                raise
+
+    @contextmanager
+    def _errors(self) -> Iterator[None]:
+        try:
+            yield
+        except FAILURES as error:
+            ours = catalog_error(self.path, error)
+            self.is_damaged |= isinstance(ours, errors.Corrupt)
+            raise ours from error
+
+    def _damage(self, what: str) -> errors.Corrupt:
+        self.is_damaged = True
+        return errors.Corrupt(f"{self.path}: {what}")
+
+
+def _intact(row: tuple[Any, ...]) -> Pin | None:
+    """The record in a row of COLUMNS and `digest`; None when they do not match."""
+    name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, digest = row[1:12]
+    try:
+        cid = CID.decode(row[0])
+        pin = Pin(cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires)
+        return pin if removed in (0, 1) and record_digest(pin).to_bytes(DIGEST_BYTES, "big") == digest else None
+    except (errors.BadCid, TypeError, UnicodeEncodeError):  # damage can change the type of a column, too
+        return None
+
+
+def salvage(path: Path) -> Iterator[Pin]:
+    """The intact records of a damaged database, from both ends of its table up to the damage. Changes nothing there."""
+    for order in ("cid, name", "cid DESC, name DESC"):
+        try:
+            with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as db:
+                db.text_factory = lambda text: text.decode(errors="replace")
+                rows = db.execute(f"SELECT {COLUMNS}, digest FROM pins ORDER BY {order}")
+                yield from filter(None, map(_intact, rows))
+            return
+        except FAILURES as error:
+            log.info("%s can be read only in part: %s", path, error)
+
+
+def _after(where: str, args: tuple[Any, ...], last: Pin | None) -> tuple[str, tuple[Any, ...]]:
+    """The condition for what comes behind a pin in the order of _NEWEST_FIRST."""
+    if last is None:
+        return where, args
+    after = (last.stamp, last.stamp, last.cid.encode(), last.name)
+    return f"{where} AND stamp <= ? AND (stamp < ? OR (cid, name) > (?, ?))", (*args, *after)
+
+
+def _is_text(name: str) -> bool:
+    """Can it be written as UTF-8? SQLite takes nothing else, and no pin is called otherwise."""
+    try:
+        name.encode("utf-8")
+    except UnicodeEncodeError:
+        return False
+    return True

@@ -1,0 +1,205 @@
+"""Open the catalog's SQLite file: locked for this process, checked, with its tables; or say what is wrong with it."""
+
+# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+from __future__ import annotations
+
+import os
+import re
+import sqlite3
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.store import layout
+from p2pfs.store.datadir import sync_folder
+from p2pfs.store.meta.catalog_reserve import keep_room, reserve_of
+
+SCHEMA = 1
+APPLICATION_ID = 0x70327066
+"""`p2pf`: what `file` shows, and what tells the catalog from another program's database."""
+_TABLES = """
+CREATE TABLE pins (
+    cid BLOB NOT NULL, name TEXT NOT NULL, size INTEGER NOT NULL, sha256 TEXT, replicas INTEGER NOT NULL,
+    blocks INTEGER NOT NULL, created INTEGER NOT NULL, stamp INTEGER NOT NULL, origin TEXT NOT NULL,
+    removed INTEGER NOT NULL, bucket INTEGER NOT NULL, digest BLOB NOT NULL,
+    PRIMARY KEY (cid, name)
+) WITHOUT ROWID;
+CREATE INDEX pins_by_age ON pins (stamp DESC, cid, name) WHERE NOT removed;
+CREATE INDEX pins_by_name ON pins (name, stamp DESC) WHERE NOT removed;
+CREATE INDEX pins_by_sha256 ON pins (sha256, stamp DESC) WHERE NOT removed AND sha256 IS NOT NULL;
+CREATE INDEX pins_by_bucket ON pins (bucket, digest);
+"""
+FRESH = "fresh"
+"""Key of `meta`: the tables were made, and nobody said yet that what there was to read into them is there."""
+_LATER = """
+CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS tombstones_by_age ON pins (stamp DESC, cid, name) WHERE removed;
+CREATE INDEX IF NOT EXISTS tombstones_by_name ON pins (name, created, stamp) WHERE removed;
+CREATE INDEX IF NOT EXISTS meta_copy ON meta (key, value);
+"""
+"""Came after the first release. A version that does not know them can use the file all the same: no new SCHEMA.
+
+A note is damaged when it differs from `meta_copy`. Unlike a checksum, an index stays right when such a version writes.
+"""
+_EXPIRY = """
+ALTER TABLE pins ADD COLUMN expires INTEGER;
+CREATE INDEX pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL
+"""
+"""Came later still. A version that does not know it keeps such pins for good, and writes its own without."""
+_ENTRIES = {
+    "pins_by_expiry": (("removed", "expires"), "{0}.expires IS NOT NULL"),
+    "pins_by_age": (("stamp",), "NOT {0}.removed"),
+    "tombstones_by_age": (("stamp",), "{0}.removed"),
+    "pins_by_name": (("stamp",), "NOT {0}.removed"),
+    "tombstones_by_name": (("stamp",), "{0}.removed"),
+    "pins_by_sha256": (("sha256", "stamp"), "NOT {0}.removed AND {0}.sha256 IS NOT NULL"),
+    "pins_by_bucket": (("bucket", "digest"), "TRUE"),
+}
+"""By index: what it holds of a record beside the key, and which records it holds."""
+
+
+_NO_TEXT = "Could not decode to UTF-8"
+"""What Python's sqlite3 says, with no code of SQLite's, of a text that is none: nobody wrote it so."""
+_WRONG_SCHEMA = re.compile(
+    r"no such (table|column|index)|no query solution|has no column|columns but|already exists|duplicate column"
+    r"|unsupported file format"
+)
+"""The catalog's statements are constant and fit its schema: when they do not, the schema in the file has changed."""
+_OF_THE_DISK = (
+    sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM,
+    sqlite3.SQLITE_NOLFS,
+)
+FAILURES = (sqlite3.Error, UnicodeDecodeError)
+"""What a call of SQLite raises; the second when its message quotes a damaged schema."""
+
+
+def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
+    """The database, locked and checked; and whether nothing was read into it yet (`has_begun`).
+
+    Raises as `catalog_error` says; Refused also when it is another program's or a later version's.
+    """
+    reserve_of(path).unlink(missing_ok=True)
+    try:
+        db = sqlite3.connect(path, timeout=0.0, isolation_level=None, check_same_thread=False)
+    except sqlite3.Error as error:
+        raise errors.NoSpace(f"cannot open the catalog {path}: {error}") from error
+    try:
+        db.execute("PRAGMA locking_mode = EXCLUSIVE")
+        is_made = _is_empty(db)
+        if not is_made:
+            _refuse_foreign(db, path)
+        db.execute("PRAGMA journal_mode = WAL")
+        db.execute("PRAGMA synchronous = FULL")
+        db.execute("PRAGMA temp_store = MEMORY")  # nothing is written outside the data directory
+        # In this locking mode the first write takes the lock, and only closing gives it back.
+        db.execute("BEGIN IMMEDIATE")
+        if is_made:
+            _make_tables(db)
+        _run(db, _LATER)
+        if "expires" not in {row[1] for row in db.execute("PRAGMA table_info(pins)")}:
+            _run(db, _EXPIRY)
+        if is_made:
+            db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH,))
+        db.execute("COMMIT")
+        verdict = db.execute("PRAGMA quick_check(1)").fetchone()[0]
+        if verdict != "ok":
+            raise errors.Corrupt(f"{path}: {verdict}")
+        keep_room(db, path)
+        return db, db.execute("SELECT 1 FROM meta WHERE key = ?", (FRESH,)).fetchone() is not None
+    except FAILURES as error:
+        db.close()
+        raise catalog_error(path, error) from error
+    except BaseException:
+        db.close()
+        raise
+
+
+def has_begun(db: sqlite3.Connection) -> None:
+    """What there was to read into a new database is in it."""
+    db.execute("DELETE FROM meta WHERE key = ?", (FRESH,))
+
+
+def _is_empty(db: sqlite3.Connection) -> bool:
+    return not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
+
+
+def _refuse_foreign(db: sqlite3.Connection, path: Path) -> None:
+    """Before the first byte is written: is it ours?"""
+    if db.execute("PRAGMA application_id").fetchone()[0] != APPLICATION_ID:
+        raise errors.Refused(f"{path} is a database of another program; set another data_dir")
+    version = db.execute("PRAGMA user_version").fetchone()[0]
+    if version != SCHEMA:
+        raise errors.Refused(f"{path} has schema {version}, this p2pfs knows {SCHEMA}; install the later one")
+
+
+def _make_tables(db: sqlite3.Connection) -> None:
+    _run(db, _TABLES)
+    db.execute(f"PRAGMA user_version = {SCHEMA}")
+    db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+
+
+def _run(db: sqlite3.Connection, script: str) -> None:
+    """The statements of a script, in the transaction that is open (`executescript` would end it)."""
+    for statement in filter(str.strip, script.split(";")):
+        db.execute(statement)
+
+
+def _hidden_by(index: str) -> str:
+    columns, which = _ENTRIES[index]
+    same = " AND ".join(f"entry.{column} = row.{column}" for column in ("cid", "name", *columns))
+    return (
+        f"({which.format('row')} AND NOT EXISTS (SELECT 1 FROM pins AS entry INDEXED BY {index} "
+        f"WHERE {same} AND {which.format('entry')}))"
+    )
+
+
+IS_HIDDEN = " OR ".join(map(_hidden_by, _ENTRIES))
+"""Of a record called `row`: whether an index lacks its entry, so that some queries pass it over.
+
+`quick_check` does not look for that, and `integrity_check` keeps the catalog for all of it: 15 s for 500,000 records.
+"""
+IS_HIDDEN_BY_EXPIRY = _hidden_by("pins_by_expiry")
+"""The same for one index. It verifies `removed` of a record that expires, which the record's digest leaves out."""
+
+
+def quarantine(path: Path) -> Path:
+    """Move the database, with its log, out of the way; returns where it is now. Raises NoSpace."""
+    folder = path.parent / layout.QUARANTINE
+    try:
+        folder.mkdir(exist_ok=True)
+        number = 1
+        while (folder / f"{path.name}.{number}").exists():
+            number += 1
+        target = folder / f"{path.name}.{number}"
+        # The file before its log: the log alone is nothing, while the file alone would pass for a whole one that lacks
+        # the newest records.
+        for suffix in ("", "-wal", "-shm"):
+            part = path.with_name(path.name + suffix)
+            if part.exists():
+                os.replace(part, target.with_name(target.name + suffix))
+                sync_folder(str(path.parent))
+    except OSError as error:
+        raise errors.NoSpace(f"cannot move {path} to quarantine: {error.strerror}") from error
+    return target
+
+
+def catalog_error(path: Path, error: Exception) -> errors.P2pfsError:
+    """For one of FAILURES: Corrupt on damage, NoSpace when the disk is full or fails, Refused when the file is in use.
+
+    InternalError for all else, such as a syntax error: neither waiting nor making room would help.
+    """
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    if not isinstance(error, sqlite3.Error) or is_damage(error) or _WRONG_SCHEMA.search(str(error)):
+        return errors.Corrupt(f"{path}: {error}")
+    if code in _OF_THE_DISK:
+        return errors.NoSpace(f"{path}: {error}")
+    if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+        return errors.Refused(f"another process has {path} open; does a node run here?")
+    return errors.InternalError(f"{path}: {error} (SQLite {sqlite3.sqlite_version})")
+
+
+def is_damage(error: sqlite3.Error) -> bool:
+    """Is it the file that is broken, not the disk that is full or the lock that is taken?"""
+    if _NO_TEXT in str(error):
+        return True
+    code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+    return code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)

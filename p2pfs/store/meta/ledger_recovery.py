@@ -1,0 +1,242 @@
+"""Opens a node's ledger, and replaces one that is damaged, missing, rolled back or of a discarded history.
+
+A replacement has a new id, so it never votes on the promises of the file before it (Ongaro, section 3.8). It is built
+beside that file, which is moved away only then, and never deleted here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain, islice
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.core.meta.ledger import MAX_ROWS, Row
+from p2pfs.core.raft.effects import Write
+from p2pfs.core.raft.log import AppliedState, Log, Saved
+from p2pfs.store import layout
+from p2pfs.store.datadir import TEMP_ENDING, disk_error, make_folder, sync_folder
+from p2pfs.store.meta.catalog_schema import quarantine
+from p2pfs.store.meta.ledger_journal import Journal, State
+from p2pfs.store.meta.ledger_reader import FORGOTTEN
+from p2pfs.store.meta.ledger_reserve import Reserve
+from p2pfs.store.meta.ledger_salvage import Salvage
+from p2pfs.store.meta.ledger_schema import new_id
+from p2pfs.store.meta.raft_log import FILES, PARTIAL, RaftStorage, follow, has_had_ledger, require_mounted
+
+log = logging.getLogger(__name__)
+
+SMALL_BYTES = 32 * 1024**2
+"""A ledger up to this size is verified before it is used; a larger one while it is used."""
+SUPERSEDED = "superseded"
+"""The folder for ledgers of discarded histories, until their conflicts are rows of the current one."""
+SAME_HISTORY = "differing-"
+"""How the name of a file there begins if its rows differed although its history did not."""
+UNKNOWN_VOTER = "0" * 16
+"""The id of a ledger that is lost together with the list of voters."""
+
+
+def open_ledger(path: Path, member: str, damage: str = "") -> RaftStorage:
+    """The ledger of that member. `damage`: what is known to be wrong with the file. Raises Refused, NoSpace."""
+    require_mounted(path.parent)
+    reserve = Reserve(path)
+    while True:
+        try:
+            return _open_or_rebuild(path, member, damage)
+        except errors.NoSpace:
+            if not reserve.release():
+                raise
+
+
+def _open_or_rebuild(path: Path, member: str, damage: str) -> RaftStorage:
+    try:
+        _install_successor(path)
+    except OSError as error:
+        raise disk_error(f"cannot replace {path}", error) from error
+    if not damage:
+        try:
+            return _open(path)
+        except (errors.Corrupt, errors.InternalError, errors.ProtocolError) as error:
+            damage = str(error)
+    log.error("the ledger is damaged: %s", damage)
+    with _replacement(path, quarantine) as new, contextlib.closing(Salvage(path)) as old:
+        _rebuild(new, old, Journal(path), member)
+    return _open(path)
+
+
+def _open(path: Path) -> RaftStorage:
+    was_killed = path.with_name(f"{path.name}-wal").exists()
+    if has_had_ledger(path.parent) and not (path.exists() and path.stat().st_size):
+        raise errors.Corrupt(f"{path} is missing or empty")
+    ledger = RaftStorage(path)
+    try:
+        if is_small := path.stat().st_size <= SMALL_BYTES:
+            ledger.verify()
+        elif was_killed:
+            ledger.check_structure()
+        saved = ledger.saved()
+        _check_not_rolled_back(ledger, saved, was_killed)
+        if saved.level.voters:
+            _check_not_copied(ledger, saved)
+            ledger.settle()
+            ledger.journal.resume(State(saved.level, ledger.digest))
+            if saved.is_partial:  # a second copy would pass for a complete one
+                ledger.journal.fall_behind()
+            elif is_small and not ledger.journal.is_open:
+                with contextlib.suppress(errors.NoSpace):  # it is tried again, and `status` tells
+                    ledger.journal.install(ledger.journal.draft(ledger), ledger)
+    except BaseException:
+        ledger.close()
+        raise
+    return ledger
+
+
+def _check_not_rolled_back(ledger: RaftStorage, saved: Saved, was_killed: bool) -> None:
+    """Raises Corrupt if other files show that the ledger once had more."""
+    raft_log, copy = Log(saved.level, saved.entries), ledger.journal.last_state()
+    # Only voters sync what they get, so a power loss may take more of a learner's table than of its second copy.
+    may_lag = was_killed and bool(raft_log.voters) and not _is_among(ledger, raft_log.voters)
+    if copy is not None and copy.level.seq > raft_log.last.seq and not may_lag:
+        raise errors.Corrupt(
+            f"{ledger.path} ends at change {raft_log.last.seq}, and {ledger.journal.path.name} at {copy.level.seq}"
+        )
+    quarantined = (ledger.path.parent / layout.QUARANTINE).glob(f"{ledger.path.name}.*")
+    if not raft_log.voters and has_had_ledger(ledger.path.parent) and any(quarantined):
+        raise errors.Corrupt(f"{ledger.path} is empty, and an earlier one is in {layout.QUARANTINE}/")
+
+
+def _check_not_copied(ledger: RaftStorage, saved: Saved) -> None:
+    """A copy may be old, so it gets a new id. A sole voter keeps its own: no other can have counted on its promises."""
+    voters = Log(saved.level, saved.entries).voters
+    is_sole_voter = len(voters) == 1 and _is_among(ledger, voters)
+    if ledger.recall(FILES) not in (None, ledger.fingerprint()) and not is_sole_voter:
+        log.warning("the data directory was copied or restored: this node does not vote until it has caught up")
+        ledger.note({"id": new_id(), "vote": ""})
+
+
+def _is_among(ledger: RaftStorage, voters: Iterable[str]) -> bool:
+    return any(voter.endswith(f"/{ledger.id}") for voter in voters)
+
+
+# --- replacing it ------------------------------------------------------------------------------------
+
+def supersede(path: Path, saved: Saved, is_same_history: bool = False) -> None:
+    """Move a closed ledger to SUPERSEDED, and put an empty one in its place. Raises NoSpace.
+
+    `is_same_history`: it has applied the right entries, and only its rows differ.
+    """
+    def move(path: Path) -> Path:
+        folder = path.with_name(SUPERSEDED)
+        make_folder(str(folder))
+        path.with_suffix(".jsonl").unlink(missing_ok=True)  # or it would be taken for what the new one has lost
+        moved = folder / f"{SAME_HISTORY if is_same_history else ''}{new_id()}.sqlite"
+        for suffix in ("-wal", ""):  # there is a log if somebody still reads the file
+            with contextlib.suppress(FileNotFoundError):
+                path.with_name(path.name + suffix).replace(moved.with_name(moved.name + suffix))
+        path.with_name(f"{path.name}-shm").unlink(missing_ok=True)
+        sync_folder(str(folder))
+        return moved
+
+    require_mounted(path.parent)
+    with _replacement(path, move) as new, new.writing():
+        new.note_level(saved.level)
+
+
+def superseded(path: Path) -> list[Path]:
+    """The ledgers that `supersede` set aside, and that are still there."""
+    return sorted(path.with_name(SUPERSEDED).glob("*.sqlite"))
+
+
+@contextlib.contextmanager
+def _replacement(path: Path, move_away: Callable[[Path], Path]) -> Iterator[RaftStorage]:
+    """An empty ledger, which takes the place of `path` when the block ends."""
+    temp = path.with_name(path.name + TEMP_ENDING)
+    try:
+        try:
+            _remove(temp)
+            with contextlib.closing(RaftStorage(temp)) as new:
+                yield new
+                new.flush()
+            temp.replace(_successor(path))
+            sync_folder(str(path.parent))
+            log.warning("the previous ledger is kept as %s", move_away(path))
+            _install_successor(path)
+        finally:
+            _remove(temp)
+    except OSError as error:
+        raise disk_error(f"cannot replace {path}", error) from error
+
+
+def _successor(path: Path) -> Path:
+    """A finished replacement has a name that a start does not take for a temporary one."""
+    return path.with_name(f"{path.name}.new")
+
+
+def _install_successor(path: Path) -> None:
+    """Complete a replacement if the previous file was moved away, or else drop it. Raises OSError."""
+    if path.exists():
+        _successor(path).unlink(missing_ok=True)
+    elif _successor(path).exists():
+        _remove(path)
+        _successor(path).replace(path)
+        sync_folder(str(path.parent))
+
+
+def _remove(path: Path) -> None:
+    for suffix in ("", "-wal", "-shm"):
+        path.with_name(path.name + suffix).unlink(missing_ok=True)
+
+
+def _rebuild(new: RaftStorage, old: Salvage, journal: Journal, member: str) -> None:
+    """Fill `new` from the damaged file and the second copy. It is complete if it has the digest of the later one."""
+    in_table, entries = old.state(), old.log()
+    in_journal = _replay(new, journal)
+    target = max(filter(None, (in_table, in_journal)), key=lambda state: state.level.seq, default=None)
+    if target is None or new.digest != target.digest:
+        replayed = in_journal.level.seq if in_journal and new.digest == in_journal.digest else 0
+        if old.has_all_rows() and target is in_table:
+            with new.writing(is_synced=False):
+                new.clear()  # the second copy may be so old that removals since then are forgotten
+            replayed = 0
+        _take(new, (row for row in old.intact_rows() if row.seq > replayed))
+    if target is None and not new.last_written() and not has_had_ledger(new.path.parent):
+        return  # it never had anything
+
+    level = target.level if target else AppliedState(voters=(f"{member}/{UNKNOWN_VOTER}",))
+    has_log = (
+        in_table is not None and entries is not None and follow(in_table.level, entries)
+        and in_table.level.seq + len(entries) >= level.seq
+    )
+    is_complete = target is not None and new.digest == target.digest and (has_log or journal.is_current())
+    is_complete &= old.meta(PARTIAL) != "yes"
+    if not is_complete:  # whatever it has counts, and later changes need larger numbers than its rows
+        level = level._replace(seq=max(level.seq, new.last_written()), patched=0, goal=0)
+    later = tuple(entry for entry in entries or () if has_log and entry.seq > level.seq)
+    with new.writing(is_synced=False):
+        new.keep_dropped(old.intact_dropped())
+        new.write_log(Write(max(level.term, int(old.meta("term") or 0)), "", None, later))
+        new.note_level(level)
+        new.remember({PARTIAL: "no" if is_complete else "yes", FORGOTTEN: str(level.seq)})
+    log.warning(
+        "the ledger was rebuilt with %d rows, %s", new.kept().rows,
+        "which are all that it had" if is_complete else "and may lack some: another node's replaces it, if any",
+    )
+
+
+def _replay(new: RaftStorage, journal: Journal) -> State | None:
+    """Take the rows of the second copy; what its last checkpoint says."""
+    last = None
+    records = journal.records()
+    while batch := list(islice(records, MAX_ROWS)):
+        last = next((it for it in reversed(batch) if isinstance(it, State)), last)
+        _take(new, (it for it in batch if isinstance(it, Row)))
+    return last
+
+
+def _take(new: RaftStorage, rows: Iterable[Row]) -> None:
+    rows = iter(rows)
+    for first in rows:
+        with new.writing(is_synced=False):
+            new.take(chain([first], islice(rows, MAX_ROWS)))

@@ -1,0 +1,92 @@
+"""Reads what can be read of a damaged ledger file. Nothing here raises for damage."""
+
+# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+from __future__ import annotations
+
+import contextlib
+import json
+import sqlite3
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.meta.ledger import Row
+from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
+from p2pfs.core.raft.log import LogEntry
+from p2pfs.store.meta import ledger_schema as schema
+from p2pfs.store.meta.ledger_journal import State
+from p2pfs.store.meta.ledger_reader import Dropped, LedgerReader
+from p2pfs.store.meta.ledger_schema import PLACE
+
+_UNREADABLE = (errors.Corrupt, errors.InternalError, errors.ProtocolError, ValueError)
+
+
+class Salvage(LedgerReader):
+    """Raises NoSpace if the file cannot be opened."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path, may_create=True)
+        self._db.text_factory = lambda data: data.decode(errors="replace")  # the checksum rejects it then
+        self._failures = 0
+        self._has_checksums = list(self._until_damage("PRAGMA user_version")) != [(1,)]
+
+    def state(self) -> State | None:
+        """What its rows should add up to, if it ever had any."""
+        with contextlib.suppress(*_UNREADABLE):
+            self._select(f"SELECT {schema.columns('meta')} FROM meta")
+            if (level := self.level).voters:
+                return State(level, self.digest)
+        return None
+
+    def log(self) -> tuple[LogEntry, ...] | None:
+        """None if it is damaged."""
+        with contextlib.suppress(*_UNREADABLE):
+            return self.entries()
+        return None
+
+    def meta(self, key: str) -> str:
+        """Empty if it is damaged."""
+        with contextlib.suppress(*_UNREADABLE):
+            return self.recall(key) or ""
+        return ""
+
+    def has_all_rows(self) -> bool:
+        """Is the damage elsewhere than in the rows?"""
+        with contextlib.suppress(*_UNREADABLE):
+            return sum(map(row_checksum, self.all_rows())) & DIGEST_MASK == self.digest
+        return False
+
+    def intact_dropped(self) -> Iterator[Dropped]:
+        """As `dropped`."""
+        return (Dropped(*record[:2]) for record in self._intact("dropped", "ORDER BY cid"))
+
+    def intact_rows(self) -> Iterator[Row]:
+        """Removals, and then rows; some may come twice."""
+        for table in ("gone", "rows"):
+            for record in self._around_damage(table):
+                with contextlib.suppress(*_UNREADABLE):
+                    row = Row.from_wire(list(record[:6]))
+                    json.loads(row.value or "{}")
+                    yield row
+
+    def _around_damage(self, table: str) -> Iterator[tuple[Any, ...]]:
+        """A scan ends at the first damaged page. Then go from the other end, and by the index."""
+        failures = self._failures
+        yield from self._intact(table, f"ORDER BY {PLACE}")
+        if self._failures == failures:
+            return
+        yield from self._intact(table, "ORDER BY kind DESC, bucket DESC, key DESC, version DESC")
+        for place in self._until_damage(f"SELECT {PLACE} FROM {table} INDEXED BY {table}_by_seq ORDER BY seq"):
+            yield from self._intact(table, f"WHERE ({PLACE}) = (?, ?, ?, ?)", *place)
+
+    def _intact(self, table: str, clause: str, *args: Any) -> Iterator[tuple[Any, ...]]:
+        columns = schema.columns(table) if self._has_checksums else schema.CHECKSUMMED[table]
+        records = self._until_damage(f"SELECT {columns} FROM {table} {clause}", *args)
+        return filter(schema.is_intact, records) if self._has_checksums else records
+
+    def _until_damage(self, query: str, *args: Any) -> Iterator[tuple[Any, ...]]:
+        try:
+            yield from self._db.execute(query, args)
+        except (sqlite3.DatabaseError, UnicodeDecodeError):
+            self._failures += 1

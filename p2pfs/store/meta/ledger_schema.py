@@ -1,0 +1,140 @@
+"""The ledger's SQLite file: its tables, their checksums, the migration from format 1, and what SQLite's errors mean."""
+
+# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+from __future__ import annotations
+
+import os
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import xxhash
+
+from p2pfs import errors
+from p2pfs.core.meta import ledger_dump
+from p2pfs.core.meta.ledger_dump import DIGEST_MASK
+from p2pfs.store.meta.catalog_schema import is_damage
+
+SCHEMA = 2
+APPLICATION_ID = 0x7032706C
+"""`p2pl`: what `file` shows."""
+PLACE = "kind, bucket, key, version"
+CHECKSUMMED = {
+    "rows": f"{PLACE}, seq, value", "gone": f"{PLACE}, seq, NULL", "usage": "kind, bucket, rows, bytes",
+    "dropped": "cid, at_ms", "meta": "key, value", "log": "seq, term, body, voters, hash",
+}
+"""By table, what the `checksum` of a record covers. The sizes of rows are covered by their sums in `usage`."""
+DIGEST = "digest"
+"""Key of `meta`: the sum of the checksums of all rows."""
+
+_FORMAT_1 = f"""
+CREATE TABLE rows (
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL,
+    seq INTEGER NOT NULL, size INTEGER NOT NULL, value TEXT NOT NULL, PRIMARY KEY ({PLACE})
+) WITHOUT ROWID;
+CREATE INDEX rows_by_seq ON rows (seq);
+CREATE TABLE gone (
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, key TEXT NOT NULL, version INTEGER NOT NULL, seq INTEGER NOT NULL,
+    PRIMARY KEY ({PLACE})
+) WITHOUT ROWID;
+CREATE INDEX gone_by_seq ON gone (seq);
+CREATE TABLE usage (
+    kind TEXT NOT NULL, bucket TEXT NOT NULL, rows INTEGER NOT NULL, bytes INTEGER NOT NULL, PRIMARY KEY (kind, bucket)
+) WITHOUT ROWID;
+CREATE TABLE dropped (cid TEXT PRIMARY KEY, at_ms INTEGER NOT NULL) WITHOUT ROWID;
+CREATE TABLE meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
+CREATE TABLE log (seq INTEGER PRIMARY KEY, term INTEGER NOT NULL, body BLOB NOT NULL, voters TEXT);
+PRAGMA application_id = {APPLICATION_ID}
+"""
+_TRANSIENT = {
+    sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_BUSY,
+    sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL, sqlite3.SQLITE_NOLFS,
+}
+
+
+def checksum(*fields: object) -> int:
+    """Of a record of any table. The body of a log entry counts by its hash."""
+    return ledger_dump.checksum(*(xxhash.xxh3_64_intdigest(it) if type(it) is bytes else it for it in fields))
+
+
+def with_checksum(*fields: object) -> tuple[object, ...]:
+    """A record as it is written."""
+    return *fields, checksum(*fields)
+
+
+def is_intact(record: Sequence[Any]) -> bool:
+    """Does a record, selected as `columns` says, match its checksum?"""
+    return bool(checksum(*record[:-1]) == record[-1])
+
+
+def columns(table: str) -> str:
+    """What to select, so that records can be verified."""
+    return f"{CHECKSUMMED[table]}, checksum"
+
+
+def new_id() -> str:
+    """The half of a voter's id that names its copy of the ledger."""
+    return os.urandom(8).hex()
+
+
+def connect(path: Path, may_create: bool = False) -> sqlite3.Connection:
+    """Raises NoSpace."""
+    uri = f"{path.absolute().as_uri()}?mode={'rwc' if may_create else 'rw'}"
+    with translated_errors(path):
+        return sqlite3.connect(uri, timeout=10.0, isolation_level=None, check_same_thread=False, uri=True)
+
+
+@contextmanager
+def translated_errors(path: Path) -> Iterator[None]:
+    """Raises Corrupt for a damaged file, NoSpace for what may pass, and InternalError for what no retry would mend."""
+    try:
+        yield
+    except UnicodeDecodeError as error:  # SQLite's message quotes the damage
+        raise errors.Corrupt(f"{path}: {error}") from error
+    except sqlite3.DatabaseError as error:
+        code = getattr(error, "sqlite_errorcode", 0)
+        if is_damage(error) or code in (sqlite3.SQLITE_IOERR_READ, sqlite3.SQLITE_IOERR_CORRUPTFS):
+            raise errors.Corrupt(f"{path}: {error}") from error
+        if code == sqlite3.SQLITE_INTERRUPT:
+            raise errors.Interrupted(f"{path}: {error}") from error
+        kind = errors.NoSpace if code & 0xFF in _TRANSIENT else errors.InternalError
+        raise kind(f"{path}: {error}") from error
+
+
+def format_of(db: sqlite3.Connection, path: Path) -> int:
+    """0 for an empty file. Raises Refused for a later version's file, or another program's; Corrupt."""
+    tables = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
+    application, version = (db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version"))
+    if not tables:
+        return 0
+    if application == APPLICATION_ID and 1 <= version <= SCHEMA:
+        return int(version)
+    if "rows_by_seq" in tables and (application != APPLICATION_ID or version < 1):
+        raise errors.Corrupt(f"{path}: its header is damaged")
+    raise errors.Refused(f"{path} is no ledger of this version of p2pfs; install the later one")
+
+
+def upgrade(db: sqlite3.Connection, found: int) -> None:
+    """From an empty file, or format 1, to the current format. In the caller's transaction."""
+    if not found:
+        for statement in _FORMAT_1.split(";"):
+            db.execute(statement)
+        db.execute("INSERT INTO meta VALUES ('id', ?)", (new_id(),))
+    db.create_function("checksum_of", -1, checksum, deterministic=True)
+    db.execute("ALTER TABLE log ADD COLUMN hash INTEGER NOT NULL DEFAULT 0")
+    for table, covered in CHECKSUMMED.items():
+        db.execute(f"ALTER TABLE {table} ADD COLUMN checksum INTEGER NOT NULL DEFAULT 0")
+        db.execute(f"UPDATE {table} SET checksum = checksum_of({covered})")
+    db.execute("INSERT INTO meta VALUES (?, ?, ?)", with_checksum(DIGEST, str(sums(db, "rows")[0])))
+    db.execute(f"PRAGMA user_version = {SCHEMA}")
+
+
+def sums(db: sqlite3.Connection, table: str, by_index: bool = False) -> tuple[int, int]:
+    """Of the checksums and of the seqs of `rows` or `gone`. SQLite does all of it, without the interpreter's lock."""
+    source = f"INDEXED BY {table}_by_seq WHERE seq >= 0" if by_index else "NOT INDEXED"
+    high, low, seqs = db.execute(
+        f"SELECT sum(checksum >> 32), sum(checksum & 0xffffffff), sum(seq % 2147483647) FROM {table} {source}"
+    ).fetchone()
+    return ((high or 0) << 32) + (low or 0) & DIGEST_MASK, seqs or 0

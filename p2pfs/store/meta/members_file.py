@@ -1,0 +1,66 @@
+"""The members that a node knows, on its disk: where to look for the others at the next start, and how many they are.
+
+A file of its own beside the catalog, one membership row a line (JSON, as it travels): who lost the catalog must not
+think that he is alone, and acknowledge stores that only he holds. Each row has a checksum, and the file has
+a second copy, so that one damaged or outdated file loses no member.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import logging
+from collections.abc import Iterable
+from pathlib import Path
+
+from p2pfs import errors
+from p2pfs.core.swim.member import MAX_ROWS, Member
+from p2pfs.store.datadir import write_atomically
+from p2pfs.store.json_checksum import add_checksum, parse_checked
+
+log = logging.getLogger(__name__)
+
+FILE = "members.jsonl"
+COPIES = (FILE, "members.copy")
+MAX_LINE = 8192
+"""Bytes of a row; a longer one is none, and neither is what comes after them."""
+
+
+def save_members(data_dir: Path, rows: Iterable[Member]) -> None:
+    """Replace what is kept. Durable on return. Raises NoSpace, Busy, Refused."""
+    lines = [add_checksum(json.dumps(row.to_wire(), sort_keys=True).encode("ascii")) + b"\n" for row in rows]
+    for name in COPIES:
+        write_atomically(data_dir / name, b"".join(lines))
+
+
+def load_members(data_dir: Path) -> list[Member]:
+    """The newest row of each member in either copy. A line that cannot be read is left out."""
+    newest: dict[str, Member] = {}
+    for row in (row for name in COPIES for row in _load(data_dir / name)):
+        if row.id not in newest or row.precedence > newest[row.id].precedence:
+            newest[row.id] = row
+    return list(newest.values())
+
+
+def is_list_lost(data_dir: Path) -> bool:
+    """No copy has a row, and none is the empty file of a node that is alone. Also true before the first save."""
+    is_alone = any(path.is_file() and not path.stat().st_size for path in (data_dir / name for name in COPIES))
+    return not is_alone and not load_members(data_dir)
+
+
+def _load(path: Path) -> list[Member]:
+    try:
+        with path.open("rb") as file:
+            lines = list(itertools.islice(iter(lambda: file.readline(MAX_LINE), b""), MAX_ROWS))
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        log.error("the list of members in %s cannot be read: %s", path, error.strerror)
+        return []
+    rows = []
+    for number, line in enumerate(lines, 1):
+        try:
+            rows.append(Member.from_wire(parse_checked(line)))
+        except (ValueError, RecursionError, errors.ProtocolError) as error:
+            log.warning("%s, line %d is left out: %s", path, number, error)
+    return rows

@@ -1,0 +1,51 @@
+"""Buckets that may hold so many bytes and no more."""
+
+from __future__ import annotations
+
+import collections
+import json
+from collections.abc import Callable
+
+from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION
+from p2pfs.core.meta.ledger import FULL, Change, Row, RowKey
+
+
+class Quotas:
+    """Looks at changes that are decided together, one after the other."""
+
+    def __init__(self, row: Callable[[RowKey], Row | None], used: Callable[[str, str], int]) -> None:
+        """`row`: what is there; `used`: the bytes of a kind in a bucket."""
+        self._row = row
+        self._used_by = used
+        self._limits: dict[str, int] = {}
+        self._used: collections.Counter[str] = collections.Counter()
+
+    def decide(self, change: Change, take: Callable[[Change], RowKey | None]) -> RowKey | None:
+        """What `take` says of the change; if it would make a bucket larger than it may be, FULL and the bucket."""
+        growth: dict[str, int] = collections.defaultdict(int)
+        for place, value in change.rows:
+            if place.kind in (OBJECT, VERSION, PART) and self._limit(place.bucket):
+                old = self._row(place)
+                growth[place.bucket] += _size(value) - _size(None if old is None else old.value)
+        for bucket, size in growth.items():
+            if size > 0 and self._used[bucket] + size > self._limit(bucket):
+                return RowKey(FULL, bucket)
+        refused = take(change)
+        if growth and refused is None:
+            self._used.update(growth)
+        return refused
+
+    def _limit(self, bucket: str) -> int:
+        """0: none."""
+        if bucket not in self._limits:
+            row = self._row(RowKey(BUCKET, "", bucket))
+            quota = json.loads(row.value).get("quota", 0) if row is not None and row.value else 0
+            self._limits[bucket] = quota if type(quota) is int else 0
+            if quota:
+                self._used[bucket] = sum(self._used_by(it, bucket) for it in (OBJECT, VERSION, PART))
+        return self._limits[bucket]
+
+
+def _size(value: str | None) -> int:
+    size = json.loads(value).get("size", 0) if value else 0
+    return size if type(size) is int else 0

@@ -1,0 +1,67 @@
+"""Raising very many pins takes long: the client hears how far it is, and one that goes away ends it."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from p2pfs import errors, green
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.meta.pins import Pin
+from p2pfs.node.handlers.raise_replicas import raise_copies
+from p2pfs.node.transfer import progress
+
+ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
+PINS = [Pin(ROOT, str(number), 1, None, 1, 1, 1, stamp, "n0") for number, stamp in enumerate((30, 20, 10))]
+
+
+class Site:
+    """A node with three pins that wants two copies, and is slow to publish."""
+
+    def __init__(self) -> None:
+        self.parts: list[dict[str, Any]] = []
+        self.published: list[Pin] = []
+        self.reply: bytes = b""
+        pages = {None: PINS[:1], PINS[0]: PINS[1:2], PINS[1]: PINS[2:], PINS[2]: []}
+        catalog = SimpleNamespace(pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3))
+        self.services = SimpleNamespace(
+            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)), cluster=SimpleNamespace(id="me"),
+            pinning=SimpleNamespace(catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish),
+        )
+
+    def publish(self, pins: list[Pin], insists: bool) -> None:
+        green.sleep(0.05)
+        self.published += pins
+
+    def part(self, body: bytes) -> None:
+        self.parts.append(json.loads(body))
+
+    def raise_all(self) -> None:
+        session = SimpleNamespace(body=lambda: b"{}", part=self.part, reply=lambda body: setattr(self, "reply", body))
+        raise_copies(cast(Any, self.services), cast(Any, session), cast(Any, None))
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> Site:
+    monkeypatch.setattr(progress, "PROGRESS_S", 0.01)
+    return Site()
+
+
+def test_it_says_how_far_it_is(site: Site) -> None:
+    site.raise_all()
+    assert json.loads(site.reply) == {"pins": 3, "replicas": 2}
+    assert {part["phase"] for part in site.parts} == {"raise"}
+    assert {0, 1, 2} <= {part["done"] for part in site.parts}
+
+
+def test_a_client_that_goes_away_ends_it(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    def part(body: bytes) -> None:
+        raise errors.Unreachable("gone")
+
+    monkeypatch.setattr(site, "part", part)
+    with pytest.raises(errors.Unreachable):
+        site.raise_all()
+    assert len(site.published) == 1

@@ -1,0 +1,34 @@
+"""Whatever JSON comes as the body of a verb for names, it is a wish or refused."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from p2pfs import errors
+from p2pfs.node.handlers import capacity, list_pins, remove, store, store_expiry
+
+WORDS = [*list_pins.PageRequest._fields, *remove.RemoveRequest._fields, *capacity.CapacityHandler._fields, *store_expiry.OPTIONS]
+VALUES = st.none() | st.booleans() | st.integers() | st.floats(-1e9, 1e9) | st.text(max_size=9)
+PARSERS: list[Callable[[bytes], Any]] = [
+    list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.CapacityHandler.parse,
+    lambda body: store.read_options(body, store_expiry.OPTIONS),
+]
+
+
+@pytest.mark.parametrize("parse", PARSERS)
+@given(wish=st.dictionaries(st.sampled_from(WORDS), VALUES | st.lists(VALUES, max_size=2), max_size=5))
+def test_any_options_are_taken_or_refused(parse: Callable[[bytes], Any], wish: dict[str, Any]) -> None:
+    with contextlib.suppress(errors.UsageError, errors.ProtocolError):
+        parse(json.dumps(wish).encode())
+
+
+def test_a_pattern_is_as_long_as_a_name_at_most() -> None:
+    with pytest.raises(errors.UsageError, match="1024"):
+        list_pins.PageRequest.parse(json.dumps({"limit": 1, "pattern": "*" * 1025}).encode())

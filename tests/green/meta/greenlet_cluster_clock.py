@@ -1,0 +1,102 @@
+"""A node's `ClusterClock` under virtual clocks, and what the catalog does without a confirmed time."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.cluster_time import Checkpoint
+from p2pfs.core.meta.pins import Pin
+from p2pfs.node.meta import cluster_clock as clock_module
+from p2pfs.node.meta.anti_entropy import AntiEntropy
+from p2pfs.node.meta.catalog import ReplicatedCatalog
+from p2pfs.node.meta.cluster_clock import ClusterClock
+from p2pfs.store.blocks import age_clock
+from p2pfs.store.meta.catalog import Catalog
+from tests.green.world import World
+
+DAY_S = 24 * 3600
+
+
+class Machine:
+    """In place of the module `time`."""
+
+    def __init__(self) -> None:
+        self.wall_s, self.monotonic_s = 4_000_000_000.0, 5.0
+
+    def time(self) -> float:
+        return self.wall_s
+
+    def monotonic(self) -> float:
+        return self.monotonic_s
+
+
+@pytest.fixture
+def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
+    machine = Machine()
+    monkeypatch.setattr(clock_module, "time", machine)
+    monkeypatch.setattr(age_clock, "_earliest_boot_ns", 0)
+    monkeypatch.setattr(age_clock, "_latest_boot_ns", None)
+    return machine
+
+
+def no_space(checkpoint: Checkpoint) -> None:
+    raise errors.NoSpace("the disk is full")
+
+
+def test_a_full_disk_stops_nothing(machine: Machine) -> None:
+    clock = ClusterClock(World(1).cluster, None, no_space)
+    clock.start()
+    assert clock.require_ms() == machine.wall_s * 1000
+    clock.stop()
+
+
+def test_a_jump_is_one_even_if_the_monotonic_clock_jumps_along(machine: Machine) -> None:
+    clock = ClusterClock(World(1).cluster, None, no_space)
+    before_ms = clock.require_ms()
+    machine.wall_s += 40 * DAY_S
+    machine.monotonic_s += 40 * DAY_S
+    assert (clock.confirmed_ms() or 0) - before_ms < 60_000
+    with pytest.raises(errors.Unready, match="40 d ahead"):
+        clock.require_ms()
+
+
+def test_a_node_that_has_not_met_its_seeds_is_not_alone(machine: Machine) -> None:
+    cluster = World(1).cluster
+    cluster.seeks_others = True
+    with pytest.raises(errors.Unready, match="too few members"):
+        ClusterClock(cluster, None, no_space).require_ms()
+
+
+def test_blocks_are_not_stamped_earlier_than_the_majority_says(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world, true_ms = World(3), int(machine.wall_s + DAY_S) * 1000
+    for peer in world.peers.values():
+        monkeypatch.setattr(peer, "ask_time_ms", lambda: true_ms)
+    assert ClusterClock(world.cluster, None, no_space).require_ms() == true_ms
+    assert age_clock.stamp_ns() >= true_ms * 1_000_000
+
+
+def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: Machine, tmp_path: Path) -> None:
+    cluster = World(1).cluster
+    clock = ClusterClock(cluster, None, no_space)
+    pinning = ReplicatedCatalog(Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock)
+    levelling = AntiEntropy(pinning, cluster, tmp_path, 30.0)
+    pin = Pin(CID(RAW, multihash(SHA2_256, b"")), "", 1, None, 1, 1, 1, pinning.stamp(), "me")
+    pinning.merge([pin._replace(name="a", expires=clock.require_ms() + 1000), pin._replace(name="b", removed=True)])
+    machine.wall_s += 2 * DAY_S
+    clock.refresh()
+    pinning.expire()
+    assert (levelling.purge(DAY_S), pinning.catalog.counts()) == (0, (1, 1))
+    for _ in range(2 * 360):  # two hours
+        machine.wall_s += 10
+        machine.monotonic_s += 10
+        clock.refresh()
+    pinning.expire()
+    assert (levelling.purge(DAY_S), pinning.catalog.counts()) == (2, (0, 0))
+    pinning.stop()

@@ -1,0 +1,60 @@
+"""What may be collected by age (`tests/unit/store/blocks/test_age_clock.py`: no step of a clock makes a block old)."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
+from p2pfs.core.swim.membership import Member, Membership, SwimTiming
+from p2pfs.node.members.cluster import Cluster
+from p2pfs.node.members.handshake import Caller
+from p2pfs.node.members.peers import Peers
+from p2pfs.node.repair import garbage_collection
+from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.node.repair.resync_queue import NOTHING, Amount
+from p2pfs.store.blocks.base import Seen
+
+
+def block(number: int) -> Multihash:
+    return multihash(SHA2_256, b"%d" % number)
+
+
+def test_what_is_younger_than_the_grace_waits() -> None:
+    haul = GcResult(oldest_ns=1000)
+    haul.add([(block(1), Seen(10, 1000)), (block(2), Seen(20, 1001)), (block(3), Seen(30, 5))])
+    assert [row[0] for row in haul.rows] == [block(1), block(3)]
+    assert haul.young == Amount(1, 20)
+    assert haul.left == NOTHING
+
+
+def test_more_than_one_pass_collects_is_left_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(garbage_collection, "MOST", 3)
+    haul = GcResult(oldest_ns=1000)
+    for number in range(5):
+        haul.add([(block(number), Seen(10, number))])
+    assert len(haul.rows) == 3
+    assert haul.left == Amount(2, 20)
+
+
+def member(id: str, state: str = "alive") -> Member:
+    return Member(id, f"node-{id}", ("127.0.0.1:9",), state, 1)
+
+
+def test_nothing_is_collected_as_long_as_somebody_may_exist_who_was_not_met() -> None:
+    timing = SwimTiming(max_members=3)
+    membership = Membership(member("me"), timing, random.Random(1))
+    cluster = Cluster(membership, Peers(Caller("me", "me", "0" * 16), cast(Any, None)), 600.0)
+    pinning = SimpleNamespace(run=lambda *_: False, catalog=SimpleNamespace(lacks_records=None))
+    collection = GarbageCollector(cast(Any, None), cluster, cast(Any, SimpleNamespace(pinning=pinning)))
+    membership.merge(0.0, [member("a")], "a")
+    assert collection.obstacle() == ""
+    membership.merge(0.0, [member("b")], "a")
+    assert "node-b at 127.0.0.1:9: node-a says that it is a member" in collection.obstacle()
+    membership.merge(0.0, [member("b")], "b")
+    assert collection.obstacle() == ""
+    membership.merge(0.0, [member("c")], "c")
+    assert "more members than the list has room for" in collection.obstacle()

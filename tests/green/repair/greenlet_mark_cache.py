@@ -1,0 +1,142 @@
+"""A walk that leaves out what did not change wants just what a first walk would."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.ipld.cid import CID, DAG_JSON, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.core.protocol import wire
+from p2pfs.node.meta.gc_roots import GcRoots
+from p2pfs.node.repair import live_set, mark, mark_cache
+from p2pfs.node.repair.audit_report import AuditReport
+from p2pfs.node.repair.live_set import LiveSet
+from p2pfs.node.transfer.buffers import BufferPool
+from p2pfs.store.meta.ledger_writer import Ledger
+from tests.green.repair.greenlet_live_set import Here, Lacking
+
+NEVER_MS = 2**62
+
+
+class Buckets(Lacking):
+    """A real ledger, and beside it what its objects want."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self.store = Lacking()
+        self.ledger = Ledger(folder / "ledger")
+        self.beginnings = self.whole_up_to = self.rows_read = 0
+        self.replicas = 2
+        self.branches: dict[CID, bytes] = {}
+        self.objects: dict[int, set[bytes]] = {}
+        contents = GcRoots(Here(), self, lambda: None, lambda: self.replicas)
+        self.wanting = LiveSet(self, self, contents, BufferPool("test", wire.MAX_BLOCK), folder)
+
+    def read_any(self, query: Callable[[Ledger], Any]) -> Any:
+        found = query(self.ledger)
+        self.rows_read += len(found) if isinstance(found, list) else 0
+        return found
+
+    def branch(self, cid: CID) -> bytes:
+        if cid not in self.branches:
+            raise errors.NotFound("nowhere")
+        return self.branches[cid]
+
+    def change(self, contents: dict[int, int | None]) -> None:
+        """By key a content, of which the odd ones have a branch; None removes it."""
+        self.whole_up_to += 1
+        with self.ledger.writing(is_synced=False):
+            self.ledger.take([
+                Row(RowKey("object", "b", str(key)), self.whole_up_to, self._value(key, content))
+                for key, content in contents.items()
+            ])
+
+    def _value(self, key: int, content: int | None) -> str | None:
+        self.objects.pop(key, None)
+        if content is None:
+            return None
+        root = leaf = CID(RAW, multihash(SHA2_256, b"%d" % content))
+        if content % 2:
+            block = json.dumps([{"/": str(leaf)}]).encode()
+            root = CID(DAG_JSON, multihash(SHA2_256, block))
+            self.branches[root] = block
+        self.objects[key] = {root.multihash, leaf.multihash}
+        return json.dumps({"cid": str(root)})
+
+    def walk(self) -> int:
+        """Check what a walk finds; how many rows it read."""
+        self.rows_read, report = 0, AuditReport()
+        self.wanting.walk(NEVER_MS, report, lambda done: None)
+        found = {it.block: it.copies for part in range(256) for it in self.wanting.inventory.bucket(part).values()}
+        assert found == {block: self.replicas for blocks in self.objects.values() for block in blocks}
+        assert report.pins == len(self.objects)
+        return self.rows_read
+
+
+@pytest.fixture
+def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets]:
+    """Forty objects in four strata; the inventory is partly on disk."""
+    monkeypatch.setattr(mark_cache, "STRATUM_BLOCKS", 10)
+    monkeypatch.setattr(mark_cache, "PAGE", 5)
+    monkeypatch.setattr(mark, "REST", 0)
+    monkeypatch.setattr(live_set, "INVENTORY_BYTES", 1500)
+    made = Buckets(tmp_path)
+    for key in range(40):
+        made.change({key: key})
+    yield made
+    made.ledger.close()
+
+
+def test_only_strata_that_lost_a_row_are_read_again(buckets: Buckets) -> None:
+    assert [buckets.walk(), buckets.walk(), buckets.walk()] == [40, 0, 0]
+    buckets.change({13: None})
+    assert [buckets.walk(), buckets.walk()] == [9, 0]
+    buckets.change({25: 100, 50: 101})
+    assert buckets.walk() == 9 + 2
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_any_history_with_shared_contents(buckets: Buckets, seed: int) -> None:
+    chance = random.Random(seed)
+    for _ in range(15):
+        for _ in range(chance.randrange(3)):
+            keys = chance.sample(range(60), chance.choice([1, 2, 12]))
+            buckets.change({key: chance.choice([None, chance.randrange(40), chance.randrange(40)]) for key in keys})
+        buckets.walk()
+
+
+@pytest.mark.parametrize("what", ["replicas", "beginnings"])
+def test_all_is_read_when_the_same_changes_may_want_something_else(buckets: Buckets, what: str) -> None:
+    buckets.walk()
+    setattr(buckets, what, 3)
+    assert buckets.walk() == 40
+
+
+def test_nothing_is_remembered_of_changes_that_are_not_all_here(buckets: Buckets) -> None:
+    buckets.whole_up_to = 15
+    assert [buckets.walk(), buckets.walk()] == [40, 30]
+
+
+def test_what_could_not_be_read_is_tried_again(buckets: Buckets) -> None:
+    cid, block = buckets.branches.popitem()
+    for _ in range(2):
+        buckets.wanting.walk(NEVER_MS, report := AuditReport(), lambda done: None)
+        assert report.unreadable == [cid]
+    buckets.branches[cid] = block
+    assert buckets.walk() == 10
+
+
+@pytest.mark.parametrize("harm", [lambda data: data[:9] + bytes([data[9] ^ 1]) + data[10:], lambda data: data[:-1]])
+def test_a_damaged_inventory_is_not_copied(buckets: Buckets, tmp_path: Path, harm: Callable[[bytes], bytes]) -> None:
+    buckets.walk()
+    file = min(tmp_path.glob("inventory-*/bucket-*"))
+    file.write_bytes(harm(file.read_bytes()))
+    assert buckets.walk() == 10

@@ -1,0 +1,57 @@
+"""Tokens for HTTP: what is read is what was made, with that key, until then; anything else is refused, unquoted."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import hmac
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from p2pfs import errors
+from p2pfs.core.auth import tokens
+from p2pfs.core.auth.rights import ROLES
+
+KEY, OTHER = b"k" * 32, b"o" * 32
+TEXT, TOKEN = tokens.make(KEY, "store", 1_800_000_000, bytes(range(20)))
+
+
+@given(st.sampled_from(list(ROLES)), st.integers(1, 2**40 - 1), st.binary(min_size=20, max_size=20))
+def test_a_token_is_read_as_it_was_made(role: str, expires: int, id_bytes: bytes) -> None:
+    text, made = tokens.make(KEY, role, expires, id_bytes)
+    assert len(text) <= tokens.MAX_TEXT
+    assert tokens.check([OTHER, KEY], text, expires - 1) == made
+    assert (made.role, made.expires, tokens.id_bytes(made.id)) == (role, expires, id_bytes)
+
+
+def by_hand(head: bytes) -> str:
+    """A token that begins with these bytes, signed as one of ours."""
+    body = head + bytes.fromhex("006b49d200") + bytes(range(20))
+    proof = hmac.digest(KEY, body, hashlib.sha256)[:16]
+    return tokens.PREFIX + base64.b32encode(body + proof).decode().rstrip("=").lower()
+
+
+def test_the_form_is_fixed() -> None:
+    assert by_hand(b"\x01\x01") == TEXT
+
+
+@pytest.mark.parametrize("head", [b"\x02\x01", b"\x01\x03"])
+def test_what_a_later_version_makes_is_refused(head: bytes) -> None:
+    with pytest.raises(errors.IdentityRefused):
+        tokens.check([KEY], by_hand(head), 0)
+
+
+@pytest.mark.parametrize("at", range(len(TEXT)))
+def test_another_character_at_any_place_is_refused(at: int) -> None:
+    for char in set("abcdefghijklmnopqrstuvwxyz234567-=A!é") - {TEXT[at]}:
+        with pytest.raises(errors.IdentityRefused) as refused:
+            tokens.check([KEY], TEXT[:at] + char + TEXT[at + 1 :], 0)
+        assert TEXT[20:40] not in str(refused.value)
+
+
+def test_another_key_and_its_end_are_refused() -> None:
+    for keys, now in (([OTHER], 0), ([], 0), ([KEY], TOKEN.expires)):
+        with pytest.raises(errors.IdentityRefused):
+            tokens.check(keys, TEXT, now)

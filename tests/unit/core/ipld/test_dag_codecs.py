@@ -1,0 +1,69 @@
+"""dag-json and dag-cbor: their links are found, whatever a stranger wrote."""
+
+from __future__ import annotations
+
+import json
+
+import cbor2
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.ipld import dag, dag_codecs
+from p2pfs.core.ipld.balanced import Block
+from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, JSON
+from p2pfs.core.ipld.multihash import SHA2_256, SHA2_512, multihash
+from tests.unit.core.dags import Blocks, node, raw
+
+LEAF = raw(b"leaf")
+
+
+def block(codec: int, data: bytes, hash_code: int = SHA2_256) -> Block:
+    return Block(CID(codec, multihash(hash_code, data)), data)
+
+
+def dag_cbor(value: object) -> Block:
+    return block(DAG_CBOR, cbor2.dumps(value))
+
+
+def link(cid: CID) -> cbor2.CBORTag:
+    return cbor2.CBORTag(42, b"\0" + cid.encode())
+
+
+def dag_json(value: object) -> Block:
+    return block(DAG_JSON, json.dumps(value).encode())
+
+
+def test_documents_are_walked_and_their_paths_lead_on() -> None:
+    plain = block(JSON, b'{"/": "no link"}', SHA2_512)
+    inner = dag_json({"leaf": {"/": str(LEAF.cid)}, "bytes": {"/": {"bytes": "AAAA"}}, "plain": {"/": str(plain.cid)}})
+    outer = dag_cbor({"list": [1, {"inner": link(inner.cid)}], "text": "x"})
+    root = node([(outer.cid, b"document", 9)], b"\x08\x01")
+    store = Blocks((LEAF, plain, inner, outer, root))
+    wanted = [root.cid, outer.cid, inner.cid, LEAF.cid, plain.cid]
+    assert [visit.cid for visit in dag.walk(store.block, root.cid)] == wanted
+    path = [b"document", b"list", b"1", b"inner", b"leaf"]
+    assert dag.trail(store.block, root.cid, path) == [root.cid, outer.cid, outer.cid, outer.cid, inner.cid, LEAF.cid]
+    with pytest.raises(errors.Unsupported, match="ends at a value"):
+        dag.resolve(store.block, root.cid, [b"document", b"text"])
+    with pytest.raises(errors.NotFound):
+        dag.resolve(store.block, root.cid, [b"document", b"list", b"2"])
+    assert dag.kind(outer.cid, outer.data) == "file"
+    assert dag.file_size(outer.cid, outer.data) == len(outer.data)
+
+
+def test_json_and_cbor_have_no_links() -> None:
+    for codec in (JSON, CBOR):
+        data = dag_json({"/": str(LEAF.cid)}).data
+        assert [visit.cid for visit in dag.walk(Blocks().load, block(codec, data).cid)] == [block(codec, data).cid]
+
+
+@pytest.mark.parametrize(("codec", "data"), [
+    (DAG_CBOR, b""), (DAG_CBOR, b"\x82\0"), (DAG_CBOR, b"\xd8\x2a\x41\x01"), (DAG_CBOR, b"\xd8\x2a\x43\0ab"),
+    (DAG_CBOR, b"\xd8\x23\x62(a"), (DAG_CBOR, b"\xd8\x1c\x81\xd8\x1d\0"), (DAG_CBOR, b"\x81" * 100_000 + b"\0"),
+    (DAG_CBOR, b"\x9b" + b"\x7f" * 8), (DAG_CBOR, b"\xa1\x80\0"), (DAG_CBOR, b"\x9f\xff"),
+    (DAG_JSON, b""), (DAG_JSON, b"\xff"), (DAG_JSON, b"[" * 100_000), (DAG_JSON, b'{"/": "none"}'),
+    (DAG_JSON, b"1" * 100_000),
+])
+def test_what_is_no_document_is_refused(codec: int, data: bytes) -> None:
+    with pytest.raises(errors.Malformed):
+        dag_codecs.parse(block(codec, data).cid, data)

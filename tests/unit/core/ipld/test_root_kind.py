@@ -1,0 +1,28 @@
+"""The kind of a root at a glance is what decoding all of it says."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from p2pfs.core.ipld import dag, dagpb, unixfs
+from p2pfs.core.ipld.root_kind import kind_of
+from tests.unit.core.dags import node, raw
+
+LEAF = raw(b"x").cid
+
+
+@pytest.mark.parametrize(("links", "data"), [
+    ([], unixfs.DIRECTORY_DATA), ([(LEAF, b"n" * 200, 1)] * 3, unixfs.DIRECTORY_DATA),
+    ([(LEAF, b"", 1)] * 2, unixfs.encode_file([1, 1])), ([], unixfs.encode_symlink(b"target")),
+    ([], unixfs.encode_shard(0)),
+])
+def test_it_is_what_decoding_says(links: list[tuple[object, bytes, int]], data: bytes) -> None:
+    block = node(links, data)  # type: ignore[arg-type]
+    assert kind_of(block.data) == dag.kind(block.cid, block.data)
+
+
+@given(st.binary(max_size=100) | st.binary(max_size=30).map(lambda data: dagpb.encode([], data)))
+def test_any_bytes_have_a_kind_or_none(block: bytes) -> None:
+    assert kind_of(block) in ("file", "directory", "symlink", None)

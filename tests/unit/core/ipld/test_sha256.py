@@ -1,0 +1,121 @@
+"""SHA-256 by several threads that meet, beside hashlib's."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import os
+import random
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+sha256 = pytest.importorskip(
+    "p2pfs.core.ipld._sha256", reason="no compiler, or no SHA instructions: hashlib serves", exc_type=ImportError
+).sha256
+
+
+@given(st.lists(st.binary(max_size=300)))
+def test_parts_of_any_length(parts):
+    running = sha256()
+    for number, part in enumerate(parts):
+        running.update(part)
+        assert running.digest() == hashlib.sha256(b"".join(parts[: number + 1])).digest()
+
+
+@pytest.mark.parametrize("length", [0, 1, 55, 56, 63, 64, 65, 119, 120, 16_383, 16_384, 65_535, 65_536, 300_001])
+def test_lengths_about_every_limit(length):
+    data = random.Random(length).randbytes(length)
+    assert sha256(data).digest() == sha256(memoryview(data)).digest() == hashlib.sha256(data).digest()
+
+
+def test_what_is_no_bytes():
+    with pytest.raises(TypeError):
+        sha256("text")
+    with pytest.raises(TypeError):
+        sha256().update(None)
+
+
+def test_threads_that_meet():
+    """Each hashes what others may hand to it, and gets back what it had handed over."""
+    draw = random.Random(7)
+    blocks = [draw.randbytes(draw.choice([70_000, 200_001, 1_048_576])) for _ in range(12)]
+    wanted = [hashlib.sha256(block).digest() for block in blocks]
+    found: list[list[bytes]] = [[] for _ in range(8)]
+
+    def work(mine: list[bytes]) -> None:
+        for _ in range(4):
+            mine += [sha256(block).digest() for block in blocks]
+
+    threads = [threading.Thread(target=work, args=(mine,)) for mine in found]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(60)
+    assert found == [wanted * 4] * 8
+
+
+def test_hashes_that_go_on_meet_others_and_each_other():
+    block = random.Random(8).randbytes(300_001)
+
+    def work(times: int) -> bytes:
+        running = sha256()
+        for _ in range(times):
+            running.update(block)
+        return running.digest()
+
+    counts = [20, 1, 1, 1, 7, 1, 1, 1] * 10
+    with ThreadPoolExecutor(6) as threads:
+        assert list(threads.map(work, counts)) == [hashlib.sha256(block * times).digest() for times in counts]
+
+
+def test_a_child_that_was_forked_while_a_thread_hashed_can_hash():
+    """The child has no such thread, so it must not wait for it."""
+    block, is_over = bytes(4 * 1024 * 1024), threading.Event()
+    wanted = hashlib.sha256(block).digest()
+
+    def work() -> None:
+        while not is_over.is_set():
+            sha256(block)
+
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(work)
+        try:
+            for _ in range(10):
+                if not (child := os.fork()):
+                    signal.signal(signal.SIGALRM, signal.SIG_DFL)
+                    signal.alarm(20)
+                    os._exit(sha256(block).digest() != wanted)
+                assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+        finally:
+            is_over.set()
+
+
+@pytest.mark.parametrize("named", [{"data": b"abc"}, {"string": b"abc"}, {"data": b"abc", "usedforsecurity": False}])
+def test_arguments_by_the_names_that_hashlib_has(named):
+    """`string` before Python 3.13, `data` since."""
+    assert sha256(**named).digest() == hashlib.sha256(b"abc").digest()
+
+
+@pytest.mark.parametrize(("given", "named"), [
+    ((), {"date": b"abc"}), ((b"a",), {"data": b"b"}), ((b"a",), {"string": b"b"}), ((b"a", True), {}),
+    ((), {"data": None}),
+])
+def test_other_arguments_are_refused(given, named):
+    with pytest.raises(TypeError):
+        sha256(*given, **named)
+
+
+def test_it_has_all_that_hashlib_has():
+    ours, theirs = sha256(b"abc" * 30), hashlib.sha256(b"abc" * 30)
+    assert {name for name in dir(theirs) if not name.startswith("_")} <= set(dir(ours))
+    assert (ours.name, ours.digest_size, ours.block_size) == (theirs.name, theirs.digest_size, theirs.block_size)
+    copy = ours.copy()
+    copy.update(b"more")
+    assert ours.hexdigest() == theirs.hexdigest()
+    assert copy.hexdigest() == hashlib.sha256(b"abc" * 30 + b"more").hexdigest()
+    assert hmac.new(b"key", b"text", sha256).digest() == hmac.digest(b"key", b"text", "sha256")

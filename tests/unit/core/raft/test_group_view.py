@@ -1,0 +1,71 @@
+"""Leader, voters and lag from what nodes report, and when a voter may be stopped."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.raft.group_view import LedgerReport, LedgerView, against_stopping_voter, ledger_view, raft_from_wire
+from p2pfs.core.raft.status import RaftStatus
+
+
+def view(members: str, voters: str, **differing: LedgerReport | None) -> LedgerView | None:
+    """`a` leads and all are at index 10, except the `differing`. None: it does not answer."""
+    reports = {id: LedgerReport(RaftStatus("a", tuple(voters), 2, 10, id in voters)) for id in members} | differing
+    return ledger_view({id: id.upper() for id in members}, {id: it for id, it in reports.items() if it is not None})
+
+
+def test_the_newest_term_says_who_leads_and_lag_is_behind_the_leader() -> None:
+    found = view("abcde", "abc", d=LedgerReport(RaftStatus("b", ("b", "d"), 1, 4)), c=None, e=LedgerReport())
+    assert found is not None and (found.leader, found.voters, found.term) == ("A", ["A", "B", "C"], 2)
+    assert [(it.role, it.state, it.lag) for it in found.nodes] == [
+        ("leader", "ok", 0), ("voter", "ok", 0), ("voter", "away", None), ("learner", "ok", 6),
+        ("learner", "unknown", None),
+    ]
+
+
+def test_a_leader_that_does_not_answer_is_none() -> None:
+    found = view("abc", "abc", a=None)
+    assert found is not None and found.leader is None
+
+
+def test_without_a_ledger_there_is_nothing_to_say() -> None:
+    assert view("ab", "") is None
+    assert against_stopping_voter(None, "a") == ([], [])
+
+
+RESTORED = LedgerReport(RaftStatus("a", tuple("abc"), 2, 10, can_vote=False))
+FAILING = LedgerReport(RaftStatus("a", tuple("abc"), 2, 10, can_vote=True), is_failing=True)
+
+
+@pytest.mark.parametrize(("found", "me", "reason", "is_remark"), [
+    (view("abc", "abc"), "a", "", False),
+    (view("abcd", "abc", c=None), "a", "2 of 3 voters, and 1 would be left; bring back C first", False),
+    (view("abcd", "abc", c=None), "d", "", False),
+    (view("abcd", "abc", d=None), "a", "", False),
+    (view("abcde", "abcde", e=None), "a", "", False),
+    (view("abcde", "abcde", d=None, e=None), "a", "bring back D, E first", False),
+    (view("abc", "abc", c=RESTORED), "a", "1 would be left", False),
+    (view("abc", "abc", c=RESTORED), "c", "", False),
+    (view("abc", "abc", c=FAILING), "a", "the ledger of C is not usable", False),
+    (view("abcd", "abc", d=LedgerReport(RaftStatus())), "a", "the ledger of D is not usable", False),
+    (view("abc", "abc", c=LedgerReport()), "a", "", False),
+    (view("a", "a"), "a", "", True),
+    (view("ab", "ab"), "a", "", True),
+    (view("ab", "ab", b=None), "a", "bring back B first", False),
+])
+def test_who_may_stop(found: LedgerView, me: str, reason: str, is_remark: bool) -> None:
+    reasons, remarks = against_stopping_voter(found, me)
+    assert (bool(reasons), bool(remarks)) == (bool(reason), is_remark)
+    assert reason in "\n".join(reasons)
+
+
+@pytest.mark.parametrize("wrong", [
+    {"leader": None}, {"voters": "ab"}, {"voters": [1]}, {"voters": ["a"] * 65}, {"voters": ["\ud800"]}, {"term": -1},
+    {"applied": True}, {"applied": 2**63}, {"can_vote": 1},
+])
+def test_a_malformed_report_is_refused(wrong: dict[str, object]) -> None:
+    right = {"leader": "a", "voters": ["a"], "term": 1, "applied": 2, "can_vote": True}
+    assert raft_from_wire(right) == RaftStatus("a", ("a",), 1, 2, True)
+    with pytest.raises(errors.ProtocolError):
+        raft_from_wire(right | wrong)

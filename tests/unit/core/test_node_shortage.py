@@ -1,0 +1,34 @@
+"""When too few nodes are left for the replicas, and what `status` and `df` make of it."""
+
+from __future__ import annotations
+
+from p2pfs.core.capacity import copies_of_stores
+from p2pfs.core.health import Away, Figures, judge
+from p2pfs.core.node_shortage import Shortage, find_shortage
+from p2pfs.core.swim.member import Member
+
+A, B, C, D = (Member(id=name, name=name, addresses=(), incarnation=1) for name in "abcd")
+
+
+def test_a_shortage_takes_a_member_that_is_missed() -> None:
+    for third, silent in (C._replace(state="dead"), ""), (C._replace(fault="I/O error"), ""), (C, "c"):
+        assert find_shortage([A, B, third], silent, 3) == Shortage(2, 3, ("c",))
+        assert find_shortage([A, B, third, D._replace(drains=True)], silent, 3) == Shortage(2, 3, ("c",))
+        assert find_shortage([A, B, third, D], silent, 3) is None
+    assert find_shortage([A, B], "", 3) is None
+
+
+def test_no_repair_is_counted_down_that_cannot_happen() -> None:
+    figures = {"a": Figures(live_blocks=1, live_bytes=9, below_blocks=1, below_bytes=9)}
+    found = judge(figures, [Away("c", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c",)))
+    assert (found.verdict, found.left_bytes, found.time_to_go_s) == ("degraded", 0, None)
+    assert found.reasons[0] == "2 of 3 replicas, and no node for a third: bring back c, or add a node"
+    assert found.reasons[-1] == "away: c"
+    # Of four nodes, the two that are left do get more shards.
+    found = judge(figures, [Away("c", 500), Away("d", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c", "d")))
+    assert "taken over in" in found.reasons[-1]
+
+
+def test_stores_do_with_fewer_replicas_down_to_the_quorum() -> None:
+    much = 1 << 30
+    assert [copies_of_stores(free, 3, 2) for free in ([much] * 4, [much] * 2, [much, much, 9], [much])] == [3, 2, 2, 2]

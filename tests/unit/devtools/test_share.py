@@ -1,0 +1,28 @@
+"""Man pages and completion, as they are installed."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+
+import pytest
+
+from devtools import man_pages, write_share
+from p2pfs.cli.completion import scripts
+
+
+def test_what_is_shared_is_what_the_programs_say() -> None:
+    for name in man_pages.PAGES:
+        assert write_share.is_current(name), f"{name}: run `make reference`"
+    for name, shell in write_share.COMPLETION.items():
+        assert (write_share.FOLDER / name).read_text() == scripts.script(shell), f"{name}: run `make reference`"
+
+
+@pytest.mark.skipif(shutil.which("mandoc") is None, reason="mandoc is not installed")
+@pytest.mark.parametrize("name", man_pages.PAGES)
+def test_a_man_page_has_no_fault(name: str) -> None:
+    done = subprocess.run(
+        ["mandoc", "-T", "lint"], input=man_pages.head(name) + man_pages.body(name), capture_output=True, text=True,
+        timeout=20, check=False,
+    )
+    assert (done.returncode, done.stdout) == (0, "")

@@ -1,0 +1,115 @@
+"""Who gets which rights at an HTTP door, by what a request shows and where it comes from."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import pytest
+from werkzeug.test import EnvironBuilder
+from werkzeug.wrappers import Request
+
+from p2pfs import errors
+from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.gateway.common import ttl_cache
+from p2pfs.gateway.common.authentication import Authenticator
+from p2pfs.gateway.common.node_client import Admitted
+
+NOTHING = Right(0)
+COOKIE = "p2pfs-4880=good"
+
+
+class Node:
+    """Knows one token."""
+
+    def __init__(self) -> None:
+        self.asked = 0
+        self.good = "good"
+
+    def admit(self, token: str) -> Admitted:
+        self.asked += 1
+        if token != self.good:
+            raise errors.IdentityRefused("no")
+        return Admitted("id", "admin", int(time.time()) + 3600)
+
+
+def rights(
+    method: str = "GET", host: str = "127.0.0.1:4880", anonymous: str = "read", names: str = "", scheme: str = "http",
+    **headers: str,
+) -> Right:
+    """What a request gets."""
+    given = {name.replace("_", "-"): value for name, value in headers.items()}
+    builder = EnvironBuilder(method=method, headers={"Host": host, **given}, base_url=f"{scheme}://{host}/")
+    node: Any = Node()
+    return Authenticator(node, anonymous, names).rights(Request(builder.get_environ()))
+
+
+@pytest.mark.parametrize(
+    "header", ["Basic Z29vZA==", "Basic !", "Digest x=y", "good", "Bearer", "Bearer ", "Bearer no"]
+)
+def test_another_kind_of_authorization_is_refused_and_is_not_nobody(header: str) -> None:
+    with pytest.raises(errors.IdentityRefused):
+        rights(Authorization=header)
+
+
+def test_a_token_counts_for_programs_and_a_cookie_for_browsers() -> None:
+    assert rights(Authorization="bearer  good") == rights(Cookie=COOKIE) == ROLES["admin"]
+    assert rights(Cookie="p2pfs-4881=good") == ROLES["read"], "that is another node's on this machine"
+    assert rights(Cookie="p2pfs-4880=old") == ROLES["read"]
+
+
+@pytest.mark.parametrize(("headers", "is_ours"), [
+    ({"Origin": "http://127.0.0.1:4880"}, True),
+    ({"Origin": "https://127.0.0.1:4880"}, True),  # a proxy speaks HTTPS for us
+    ({"Origin": "http://127.0.0.1:4880", "Sec_Fetch_Site": "same-origin"}, True),
+    ({"Origin": "http://127.0.0.1:4880", "Sec_Fetch_Site": "cross-site"}, False),
+    ({"Origin": "http://127.0.0.1:4881"}, False),
+    ({"Origin": "http://elsewhere.example"}, False),
+    ({"Origin": "ftp://127.0.0.1:4880"}, False),
+    ({"Origin": "null"}, False),
+    ({}, False),
+])
+@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "PATCH"])
+def test_only_our_own_pages_change_anything_by_a_cookie(method: str, headers: dict[str, str], is_ours: bool) -> None:
+    assert rights(Cookie=COOKIE, **headers)
+    if is_ours:
+        assert rights(method, Cookie=COOKIE, **headers) == ROLES["admin"]
+    else:
+        with pytest.raises(errors.Forbidden):
+            rights(method, Cookie=COOKIE, **headers)
+    assert rights(method, Authorization="Bearer good", **headers) == ROLES["admin"], "no browser adds a token by itself"
+
+
+def test_without_https_nobody_speaks_for_a_door_that_has_it() -> None:
+    with pytest.raises(errors.Forbidden):
+        rights("POST", scheme="https", Cookie=COOKIE, Origin="http://127.0.0.1:4880")
+
+
+def test_a_page_elsewhere_sends_nothing_without_a_cookie_either() -> None:
+    assert rights("POST") == ROLES["read"], "a program"
+    with pytest.raises(errors.Forbidden):
+        rights("POST", Origin="http://elsewhere.example")
+
+
+@pytest.mark.parametrize(("host", "may"), [
+    ("127.0.0.1:4880", True), ("[::1]:4880", True), ("192.168.0.7", True), ("localhost:4880", True), ("nas", True),
+    ("bafy.ipfs.localhost:4880", True), ("nas.local:4880", True), ("files.example.org", True),
+    ("Files.Example.Org.:443", True), ("elsewhere.example:4880", False), ("example.org", False),
+    ("127.0.0.1.elsewhere.example", False),
+])
+def test_a_name_that_a_stranger_pointed_here_shows_him_nothing(host: str, may: bool) -> None:
+    assert rights(host=host, names="files.example.org other.example") == (ROLES["read"] if may else NOTHING)
+    assert rights(host=host, Authorization="Bearer good") == ROLES["admin"]
+
+
+def test_a_token_that_was_taken_back_opens_nothing_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+    node: Any = Node()
+    door = Authenticator(node, "none")
+    request = Request(EnvironBuilder(headers={"Authorization": "Bearer good"}).get_environ())
+    assert door.rights(request) == door.rights(request) == ROLES["admin"]
+    assert node.asked == 1
+    node.good = ""
+    now = time.monotonic()
+    monkeypatch.setattr(ttl_cache.time, "monotonic", lambda: now + ttl_cache.HOLDS_S + 1)
+    with pytest.raises(errors.IdentityRefused):
+        door.rights(request)

@@ -1,0 +1,88 @@
+"""Answers that are given again: to whom, for how long, and to which requests."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+from werkzeug.test import Client
+
+from p2pfs.core.ipld.cid import CID
+from p2pfs.gateway.common import response_cache, ttl_cache
+from p2pfs.gateway.common.authentication import Authenticator
+from p2pfs.gateway.common.node_client import Admitted, Resolved
+from p2pfs.gateway.router import Router
+
+DATA = b"0123456789"
+FILE = CID.parse("bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq")
+PATH = f"/ipfs/{FILE}?filename=a.txt"
+
+
+@pytest.fixture
+def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+    """The clock."""
+    now = [100.0]
+    clock = SimpleNamespace(monotonic=lambda: now[0])
+    monkeypatch.setattr(response_cache, "time", clock)
+    monkeypatch.setattr(ttl_cache, "time", clock)
+    return now
+
+
+class FakeNode:
+    """Has one file."""
+
+    def __init__(self) -> None:
+        self.asked = 0
+        self.meanwhile: Callable[[], None] = lambda: None
+
+    def resolve(self, ref: str) -> Resolved:
+        self.asked += 1
+        self.meanwhile()
+        return Resolved(FILE, "file", len(DATA), [FILE])
+
+    def read(self, ref: CID, start: int, length: int) -> Iterator[bytes]:
+        return iter([DATA[start : start + length]])
+
+    def admit(self, token: str) -> Admitted:
+        return Admitted("id", "read", 2**40)
+
+
+def visitor(node: FakeNode, anonymous: str) -> Client:
+    site = Router(cast("NodeClient", node))
+    site.admission = Authenticator(cast("NodeClient", node), anonymous)
+    return Client(site)
+
+
+def test_what_caches_may_keep_is_asked_of_the_node_once_a_moment(now: list[float]) -> None:
+    node = FakeNode()
+    client = visitor(node, "read")
+    first, second = client.get(PATH), client.get(PATH)
+    assert (first.data, second.data, node.asked) == (DATA, DATA, 1)
+    assert list(first.headers) == list(second.headers)
+    part = client.get(PATH, headers={"Range": "bytes=2-3"})
+    assert (part.status_code, part.data) == (206, b"23")
+    assert client.get(PATH, headers={"If-None-Match": f'"{FILE}"'}).status_code == 304
+    assert client.get(PATH, headers={"Accept": "application/vnd.ipld.raw"}).headers["Etag"] == f'"{FILE}.raw"'
+    assert client.head(PATH).data == b""
+    node.asked = 0
+    now[0] += response_cache.KEPT_S + 0.1
+    assert (client.get(PATH).data, node.asked) == (DATA, 1)
+
+
+def test_who_comes_while_an_answer_is_renewed_does_not_wait(now: list[float]) -> None:
+    node = FakeNode()
+    client = visitor(node, "read")
+    client.get(PATH)
+    others: list[bytes] = []
+    node.meanwhile = lambda: others.append(client.get(PATH).data)
+    now[0] += response_cache.DUE_S + 0.1
+    assert client.get(PATH).data == DATA
+    assert (others, node.asked) == ([DATA], 2)
+
+
+def test_an_answer_is_for_those_who_may_read(now: list[float]) -> None:
+    client = visitor(FakeNode(), "none")
+    assert client.get(PATH, headers={"Authorization": "Bearer x"}).data == DATA
+    assert client.get(PATH).status_code == 401

@@ -1,0 +1,29 @@
+"""Turns of clients that are served by HTTP."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from p2pfs.gateway.http import streaming
+from p2pfs.net import partial_send
+
+PIECE = bytes(1024 * 1024)
+
+
+def test_a_client_on_a_slow_line_does_not_keep_its_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = [0.0]
+
+    def send(data: memoryview, flags: int) -> int:
+        now[0] += 0.2  # never long enough a pause to be one
+        return min(len(data), 20_000)
+
+    monkeypatch.setattr(partial_send, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    sock: Any = SimpleNamespace(settimeout=lambda _: None, send=send)
+    content = streaming.Content(lambda start, length: iter([PIECE]), 0, len(PIECE))
+    assert not content._turn(sock, len(PIECE))
+    assert 0 < len(PIECE) - content.length < len(PIECE)
+    streaming.send(sock, PIECE)  # who has no turn to lose is cut off by silence alone
+    assert now[0] > 10

@@ -1,0 +1,50 @@
+"""Rules of a lifecycle are kept as they are written, or refused."""
+
+from __future__ import annotations
+
+import pytest
+
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.handlers.lifecycle import read_rules
+
+DAYS = "<Expiration><Days>30</Days></Expiration>"
+
+
+def body(*rules: str) -> bytes:
+    return f"<LifecycleConfiguration>{''.join(map('<Rule>{}</Rule>'.format, rules))}</LifecycleConfiguration>".encode()
+
+
+def test_what_a_rule_may_say() -> None:
+    versions = ("<NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays><NewerNoncurrentVersions>2"
+                "</NewerNoncurrentVersions></NoncurrentVersionExpiration>")
+    uploads = ("<AbortIncompleteMultipartUpload><DaysAfterInitiation>7</DaysAfterInitiation>"
+               "</AbortIncompleteMultipartUpload>")
+    assert read_rules(body(
+        f"<ID>old</ID><Filter><Prefix>logs/</Prefix></Filter><Status>Enabled</Status>{DAYS}",
+        f"<Prefix></Prefix><Status>Disabled</Status>{uploads}{versions}",
+        "<Filter/><Status>Enabled</Status><Expiration><Date>2030-01-01T00:00:00Z</Date></Expiration>",
+        "<Filter/><Status>Enabled</Status><Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker>"
+        "</Expiration>",
+    )) == [
+        {"id": "old", "prefix": "logs/", "is_enabled": True, "expire_days": 30},
+        {"id": "", "prefix": "", "is_enabled": False, "old_days": 7, "old_kept": 2, "abort_days": 7, "is_older": True},
+        {"id": "", "prefix": "", "is_enabled": True, "expire_at": 1_893_456_000_000},
+        {"id": "", "prefix": "", "is_enabled": True, "expire_marks": True},
+    ]
+
+
+@pytest.mark.parametrize(("rule", "code"), [
+    ("<Filter><Tag><Key>a</Key><Value>b</Value></Tag></Filter>", "NotImplemented"),
+    ("<Filter><And><Prefix>a</Prefix><ObjectSizeLessThan>9</ObjectSizeLessThan></And></Filter>", "NotImplemented"),
+    ("<Transition><Days>1</Days></Transition>", "NotImplemented"),
+    ("<Status>enabled</Status>", "MalformedXML"),
+    ("<Status>Enabled</Status><Expiration><Days>0</Days></Expiration>", "InvalidArgument"),
+    ("<Status>Enabled</Status><Expiration><Date>20300101</Date></Expiration>", "InvalidArgument"),
+    ("<Status>Enabled</Status><Expiration><Date>2030-13-01</Date></Expiration>", "InvalidArgument"),
+    ("<Status>Enabled</Status><Expiration><Date>2030-01-01T01:00:00Z</Date></Expiration>", "InvalidArgument"),
+    (f"<Status>Enabled</Status><ID>{'a' * 256}</ID>", "InvalidArgument"),
+    ("<Status>Enabled</Status><ID>a</ID></Rule><Rule><Status>Enabled</Status><ID>a</ID>", "InvalidArgument"),
+])
+def test_rules_that_would_delete_other_things_than_meant(rule: str, code: str) -> None:
+    with pytest.raises(S3Error, match=code):
+        read_rules(body(rule))

@@ -1,0 +1,28 @@
+"""What fits into a row."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from p2pfs.core.meta.ledger import MAX_VALUE_BYTES
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.rows import Object, packed
+
+
+@pytest.mark.parametrize("sizes", [[], [5, 5, 3], 9_999 * [2**40] + [1], [*range(5, 500), *9_000 * [7]]])
+def test_the_sizes_of_many_parts(sizes: list[int]) -> None:
+    kept = Object("k", 0, 0, 0, parts=packed(sizes))
+    assert kept.part_sizes == sizes
+    assert len(kept.value()) < MAX_VALUE_BYTES
+    assert json.loads(kept.value()).get("parts", []) == kept.parts
+
+
+def test_of_too_many_sizes_none_is_kept() -> None:
+    assert packed(list(range(9_000))) == []
+
+
+def test_what_does_not_fit_is_told_as_such() -> None:
+    with pytest.raises(S3Error, match="MetadataTooLarge"):
+        Object("k", 0, 0, 0, tags={str(number): 256 * "\u00e9" for number in range(11)}).value()

@@ -1,0 +1,107 @@
+"""What is sealed with a client's key is nothing without it, and each range of it opens."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import random
+from collections.abc import Iterator
+from typing import Any, cast
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from p2pfs import errors
+from p2pfs.client.answers import Stored
+from p2pfs.core.ipld.cid import CID
+from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES, sealed_size
+from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.s3 import sse_c
+from p2pfs.gateway.s3.error_codes import S3Error
+from p2pfs.gateway.s3.rows import Object
+
+MIB = 1024 * 1024
+ANY = CID.parse("bafkqaaa")
+FULL = MIB - HEADER_BYTES - TAG_BYTES
+"""Plain bytes of a first segment."""
+
+
+def headers(secret: bytes, **other: str) -> dict[str, str]:
+    md5 = base64.b64encode(hashlib.md5(secret).digest()).decode()
+    said = {"algorithm": "AES256", "key": base64.b64encode(secret).decode(), "key-md5": md5, **other}
+    return {sse_c.NAMES + name.replace("_", "-"): value for name, value in said.items()}
+
+
+def key_of(byte: bytes) -> sse_c.CustomerKey:
+    found = sse_c.read_key(headers(byte * 32))
+    assert found is not None
+    return found
+
+
+class Kept:
+    """A node that has one content."""
+
+    def __init__(self) -> None:
+        self.content = b""
+
+    def keep(self, pieces: Any, options: dict[str, Any]) -> Stored:
+        assert options["chunker"] == "fixed-1MiB", "a segment is a leaf"
+        new = b"".join(pieces(lambda: None))
+        self.content += new
+        return Stored(ANY, "", len(new), None, 1, 1, 1, 1, [])
+
+    def read(self, cid: CID, offset: int, length: int) -> Iterator[bytes]:
+        data = self.content[offset : offset + length]
+        yield from (data[at : at + 300_000] for at in range(0, len(data), 300_000))
+
+
+def stored(node: Kept, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Object, bytes]:
+    """An object of parts with these sizes."""
+    plain = [random.Random(size).randbytes(size) for size in sizes]
+    parts = [
+        sse_c.keep(cast(NodeClient, node), lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key)  # type: ignore[misc,arg-type]
+        for it in plain
+    ]
+    assert [part.length for part in parts] == sizes
+    whole = Object("k", 0, 0, 0, cid=str(ANY), parts=sizes, seal={**parts[0].seal, "size": sum(sizes)})
+    return whole, b"".join(plain)
+
+
+@settings(max_examples=30)
+@given(st.lists(st.sampled_from([1, 100, FULL - 1, FULL, FULL + 1, 2 * MIB]), min_size=1, max_size=3),
+       st.floats(0, 1), st.floats(0, 1))
+@example([FULL, 1], 0.0, 1.0)
+@example([0], 0.0, 1.0)
+def test_any_range_opens(sizes: list[int], begin: float, end: float) -> None:
+    node, key = Kept(), key_of(b"a")
+    found, plain = stored(node, key, sizes)
+    assert len(node.content) == sum(map(sealed_size, sizes))
+    start, stop = sorted((int(begin * len(plain)), int(end * len(plain))))
+    assert b"".join(sse_c.read(cast(NodeClient, node), found, key, start, stop - start)) == plain[start:stop]
+
+
+def test_without_the_key_there_is_nothing() -> None:
+    node, key = Kept(), key_of(b"a")
+    found, plain = stored(node, key, [100])
+    assert plain not in node.content and key.key.hex() not in found.value()
+    sse_c.check_key(found.seal, key)
+    sse_c.check_key({}, None)
+    for mark, other in ((found.seal, None), (found.seal, key_of(b"b")), ({}, key)):
+        with pytest.raises(S3Error, match="InvalidRequest"):
+            sse_c.check_key(mark, other)
+    with pytest.raises(errors.Corrupt):
+        list(sse_c.read(cast(NodeClient, node), found, key_of(b"b"), 0, 100))
+
+
+@pytest.mark.parametrize("wrong", [
+    {"algorithm": "AES128"}, {"key": "AAAA"}, {"key": "?"}, {"key_md5": "AAAAAAAAAAAAAAAAAAAAAA=="},
+])
+def test_keys_that_are_none(wrong: dict[str, str]) -> None:
+    assert sse_c.read_key({}) is None
+    with pytest.raises(S3Error, match="InvalidArgument"):
+        sse_c.read_key(headers(b"k" * 32, **wrong))
+    said = headers(b"k" * 32)
+    del said[sse_c.NAMES + next(iter(wrong)).replace("_", "-")]
+    with pytest.raises(S3Error, match="InvalidArgument"):
+        sse_c.read_key(said)

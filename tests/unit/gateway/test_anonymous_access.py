@@ -1,0 +1,38 @@
+"""Status and transfers do not give the CIDs of restricted objects to anonymous callers."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import pytest
+from werkzeug.wrappers import Request
+
+from p2pfs.client.answers import Transfer
+from p2pfs.client.reports import LostPin
+from p2pfs.gateway.anonymous_access import GuardedNode
+from p2pfs.gateway.common.node_client import NodeClient
+from tests.unit.core.dags import raw
+
+CID = raw(b"secret").cid
+BUCKET = ["bucket", "", "closed", 0, 1, '{"at": 1, "block": {"IgnorePublicAcls": true}}']
+
+
+class Status(NamedTuple):
+    lost_pins: list[LostPin]
+
+
+def rows(self: NodeClient, places: Any = (), after: Any = None, **_: Any) -> dict[str, Any]:
+    return {"places": [BUCKET if it.key == "closed" else None for it in places],
+            "rows": [BUCKET] if after and not after.key else []}
+
+
+@pytest.mark.parametrize(("is_anonymous", "lost", "transfer"), [
+    (True, ["a-pin/k"], ""), (False, ["a-pin/k", "closed/k"], str(CID)),
+])
+def test_names(monkeypatch: pytest.MonkeyPatch, is_anonymous: bool, lost: list[str], transfer: str) -> None:
+    monkeypatch.setattr(NodeClient, "rows", rows)
+    monkeypatch.setattr(NodeClient, "status", lambda _: Status([LostPin(CID, it, 1, 1) for it in ("a-pin/k", "closed/k")]))
+    monkeypatch.setattr(NodeClient, "transfers", lambda _: [Transfer("get", str(CID), 0, None, 0, "")])
+    node = GuardedNode(NodeClient.__new__(NodeClient), Request({}), lambda: is_anonymous)
+    assert [it.name for it in node.status().lost_pins or []] == lost
+    assert [it.name for it in node.transfers()] == [transfer]

@@ -1,0 +1,57 @@
+"""How much the dashboard asks of a node, however many look and whatever is stored."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.web import dashboard, events
+
+CID = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
+
+
+class Pin(NamedTuple):
+    name: str
+
+
+class Node:
+    """Has no answers, and pins without end."""
+
+    def peers(self) -> None:
+        raise errors.Unreachable("no")
+
+    def pins(self) -> Any:
+        number = 0
+        while True:
+            yield Pin(f"pin{number}")
+            number += 1
+
+    def rows(self, after: RowKey | None = None, **_: Any) -> dict[str, Any]:
+        """One bucket, and objects without end."""
+        after = after or RowKey("")
+        number = after.key.count("a") + 1
+        value = f'{{"at":1000,"cid":"{CID}"}}'
+        if after.kind == "object":
+            return {"rows": [["object", after.bucket, "a" * number, 0, 1, value]]}
+        return {"rows": [] if after.key else [["bucket", "", "b-1", 0, 1, "{}"]]}
+
+
+def test_so_many_may_look_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(events, "MAX_LISTENERS", 1)
+    feed, node = events.Feed(), Node()
+    one: Any = feed.listen(node)  # type: ignore[arg-type]
+    assert next(one).startswith(b"retry")
+    with pytest.raises(errors.Busy):
+        feed.listen(node)  # type: ignore[arg-type]
+    one.close()
+    feed.listen(node)  # type: ignore[arg-type]
+
+
+def test_so_many_pins_and_objects_are_searched(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dashboard, "MAX_PINS", 3)
+    monkeypatch.setattr(dashboard, "MAX_OBJECTS", 2)
+    found, _ = dashboard.PinList().look(Node())  # type: ignore[arg-type]
+    assert [pin.name for pin in found] == ["pin0", "pin1", "pin2", "s3://b-1/a", "s3://b-1/aa"]

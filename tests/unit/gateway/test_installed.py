@@ -1,0 +1,21 @@
+"""What an installed copy has besides modules."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from p2pfs.gateway.web.assets import FOLDER, KINDS
+
+ROOT = Path(__file__).parents[3]
+
+
+def test_an_installed_copy_has_the_pages(tmp_path: Path) -> None:
+    pytest.importorskip("setuptools")
+    command = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
+    subprocess.run(command, cwd=ROOT, check=True, capture_output=True, timeout=120)
+    there = {path.name for path in (tmp_path / "p2pfs/gateway/web/pages").iterdir()}
+    assert there == {path.name for path in FOLDER.iterdir()} and {Path(name).suffix for name in there} == set(KINDS)

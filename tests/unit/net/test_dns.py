@@ -1,0 +1,95 @@
+"""Connections to host names while the resolver hangs."""
+
+from __future__ import annotations
+
+import _socket
+import os
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from p2pfs import errors
+from p2pfs.net import dns
+from p2pfs.net.connection import _connect_tcp
+from tests.sockets import Task
+
+WAIT_S = 60.0
+KNOWN = {"one": ["127.0.0.1"], "two": ["127.0.0.2", "127.0.0.1"]}
+
+
+class Resolver:
+    """Knows some names, and hangs for all others until `release`."""
+
+    def __init__(self) -> None:
+        self.asked: list[str] = []
+        self._ask: Callable[..., Any] = _socket.getaddrinfo
+        self._is_over = threading.Event()
+
+    def __call__(self, host: Any, port: Any, family: int = 0, kind: int = 0, proto: int = 0, flags: int = 0) -> Any:
+        host = host if isinstance(host, str) else host.decode()
+        if flags & socket.AI_NUMERICHOST or host[0].isdigit():
+            return self._ask(host, port, family, kind, proto, flags)
+        self.asked.append(host)
+        if host not in KNOWN:
+            self._is_over.wait(WAIT_S)
+            raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+        return [row for known in KNOWN[host] for row in self._ask(known, port, family, kind, proto, flags)]
+
+    def release(self) -> None:
+        self._is_over.set()
+
+
+@pytest.fixture
+def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolver]:
+    resolver = Resolver()
+    monkeypatch.setattr(_socket, "getaddrinfo", resolver)
+    yield resolver
+    resolver.release()
+
+
+@pytest.fixture
+def port() -> Iterator[int]:
+    """Of somebody who listens on 127.0.0.1, and nowhere else."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        yield listener.getsockname()[1]
+
+
+def test_nobody_waits_for_another_ones_name(resolver: Resolver, port: int) -> None:
+    hanging = [Task(_connect_tcp, f"hangs-{number}:{port}", WAIT_S) for number in range(20)]
+    for host in ("127.0.0.1", "one", "two"):
+        with _connect_tcp(f"{host}:{port}", 10.0) as sock:
+            assert sock.getpeername() == ("127.0.0.1", port)
+    resolver.release()
+    for task in hanging:
+        with pytest.raises(errors.Unreachable, match="Temporary failure"):
+            task.result()
+
+
+def test_a_name_is_waited_for_as_long_as_was_said_and_asked_for_once(resolver: Resolver) -> None:
+    for _ in range(3):
+        with pytest.raises(errors.Unreachable, match=r"does not answer within 0\.01 s"):
+            _connect_tcp("hangs:1", 0.01)
+    assert resolver.asked == ["hangs"]
+
+
+def test_so_many_names_are_looked_up_at_once(resolver: Resolver, monkeypatch: pytest.MonkeyPatch, port: int) -> None:
+    monkeypatch.setattr(dns, "MOST", 2)
+    before = len(os.listdir("/proc/self/fd"))
+    for host, why in (("a", "does not answer"), ("b", "does not answer"), ("c", "2 other names are being looked up")):
+        with pytest.raises(errors.Unreachable, match=why):
+            _connect_tcp(f"{host}:1", 0.01)
+    resolver.release()
+    _join()
+    _connect_tcp(f"one:{port}", 10.0).close()
+    _join()
+    assert len(os.listdir("/proc/self/fd")) <= before
+
+
+def _join() -> None:
+    """Until no name is looked up any more."""
+    for thread in threading.enumerate():
+        if thread.name.startswith("look-up-"):
+            thread.join(WAIT_S)

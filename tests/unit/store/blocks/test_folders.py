@@ -1,0 +1,37 @@
+"""New folders of shards share the sync of their parent."""
+
+import pytest
+
+from p2pfs.store.blocks import folders
+
+
+def test_a_sync_counts_for_all_folders_that_were_there_when_it_began(tmp_path, monkeypatch):
+    shards = folders.ShardFolders(str(tmp_path))
+    first, early, late = (str(tmp_path / name) for name in ("000", "001", "002"))
+    synced = []
+
+    def sync(path):
+        synced.append(path)
+        shards.expect(late)
+
+    monkeypatch.setattr(folders, "sync_folder", sync)
+    shards.expect(first)
+    shards.expect(early)
+    for folder, count in ((first, 1), (early, 1), (late, 2), (late, 2)):
+        shards.sync([folder])
+        assert synced == count * [str(tmp_path)]
+
+
+def test_a_sync_that_fails_counts_for_none(tmp_path, monkeypatch):
+    shards = folders.ShardFolders(str(tmp_path))
+    made = [str(tmp_path / name) for name in ("000", "001")]
+
+    def fail(path):
+        raise OSError("broken")
+
+    monkeypatch.setattr(folders, "sync_folder", fail)
+    for folder in made:
+        shards.expect(folder)
+    for folder in made:
+        with pytest.raises(OSError, match="broken"):
+            shards.sync([folder])
