@@ -54,7 +54,7 @@ class Chaos:
         self._size = size
         self.world = World(folder, size, use_netns=use_netns, shifts_clocks=bool({"clock", "jump"} & set(kinds)))
         self._workers = [Worker(self.world, seed, number, self.fail) for number in range(WORKERS)]
-        self._clerks = Clerks(self.world, seed, self.fail)
+        self._leaders = Clerks(self.world, seed, self.fail)
         self._objects = Objects(self.world, seed, self.fail)
         self._judge = Judge(self.world, self._keys, self.fail, lambda: bool(self.broken))
         self._faults = Faults(self.world, self._leave, self._judge.census)
@@ -106,7 +106,7 @@ class Chaos:
     def _play(self, seconds: float, watch: Watch) -> None:
         users = threading.Event()
         threads = [threading.Thread(target=worker.run, args=(users,)) for worker in self._workers]
-        threads += [threading.Thread(target=watch.run, args=(users,)), *self._clerks.threads(users)]
+        threads += [threading.Thread(target=watch.run, args=(users,)), *self._leaders.threads(users)]
         threads += self._objects.threads(users)
         plans = lanes(self.seed, self._kinds, self._size).values()
         trouble = [threading.Thread(target=self._lane, args=(lane,)) for lane in plans]
@@ -149,7 +149,7 @@ class Chaos:
 
     def _end(self, idle: dict[str, int]) -> None:
         """All trouble is over: what has to be true now."""
-        self._clerks.judge()
+        self._leaders.judge()
         if self._played["full"]:
             # What found no room is with others, and all is well; the node fetches it once it has looked for room again.
             time.sleep(NOTICED_S)
@@ -178,7 +178,7 @@ class Chaos:
 
     def _operations(self) -> dict[str, dict[str, int]]:
         found: dict[str, dict[str, int]] = {}
-        for outcomes in (*(worker.outcomes for worker in self._workers), self._clerks.outcomes, self._objects.outcomes):
+        for outcomes in (*(worker.outcomes for worker in self._workers), self._leaders.outcomes, self._objects.outcomes):
             for (what, outcome), count in outcomes.items():
                 row = found.setdefault(what, {})
                 row[outcome] = row.get(outcome, 0) + count

@@ -31,10 +31,10 @@ Handler = Callable[[Session, Line], None]
 class Dispatcher:
     """Answers the requests of all connections."""
 
-    def __init__(self, handlers: Mapping[str, Handler], doorman: ConnectionLimiter, limits: Limits) -> None:
+    def __init__(self, handlers: Mapping[str, Handler], limiter: ConnectionLimiter, limits: Limits) -> None:
         """`handlers`: by verb."""
         self._handlers = handlers
-        self._doorman = doorman
+        self._limiter = limiter
         self._limits = limits
 
     def serve_one(self, session: Session, stream: Stream) -> bool:
@@ -89,11 +89,11 @@ class Dispatcher:
         party, name = session.party, line.verb.name
         weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if party.kind == "member" else 0.0
         kind, size = "probes" if name in PROBES else "messages", connection_limits.REQUEST_BYTES + weight * line.length
-        if weight and (wait_s := self._doorman.charge(party, kind, size)) > 0:
+        if weight and (wait_s := self._limiter.charge(party, kind, size)) > 0:
             time.sleep(wait_s)
         self._handlers[name](session, line)
         if weight:
-            self._doorman.charge(party, kind, ANSWER_WEIGHT * session.sent_bytes)
+            self._limiter.charge(party, kind, ANSWER_WEIGHT * session.sent_bytes)
 
 
 def _check_caller(session: Session, line: Line) -> None:

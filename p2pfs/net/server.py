@@ -82,13 +82,13 @@ class Server:
         self._limits = limits or Limits()
         self._refusal = refusal
         self._control_slots = semaphore(CONTROL_SLOTS)
-        self._doorman = ConnectionLimiter(max_connections)
-        self.know_members = self._doorman.know
+        self._limiter = ConnectionLimiter(max_connections)
+        self.know_members = self._limiter.know
         self._doors: list[_Door] = []
         self._sessions: dict[Session, Stream] = {}
         self.handlers: dict[str, Handler] = {}
         """By verb."""
-        self._dispatcher = Dispatcher(self.handlers, self._doorman, self._limits)
+        self._dispatcher = Dispatcher(self.handlers, self._limiter, self._limits)
         self._is_draining = False
         self._control_role: Callable[[], str] = lambda: "read"
 
@@ -144,7 +144,7 @@ class Server:
     def _let_in(self, context: Context, sock: socket.socket, address: Any) -> bool:
         """False when it was closed. Nothing is raised: a node that accepts no more looks alive for long."""
         try:
-            stranger = self._doorman.admit(sock, address[0])
+            stranger = self._limiter.admit(sock, address[0])
         except Exception:
             metrics.GREENLET_FAILURES.inc()
             log.exception("a connection from %s could not be taken in", address[0])
@@ -194,16 +194,16 @@ class Server:
             try:
                 secure, party = self._authenticate(context, stranger, address)
             finally:
-                self._doorman.forget(stranger)
+                self._limiter.forget(stranger)
             stream = Stream(secure, f"{party.kind} {party.id} at {party.address}", self._patience(party))
             try:
                 self._check_welcome(party, address[0])
-                with self._doorman.seat(party):
+                with self._limiter.seat(party):
                     self._serve(stream, party)
             except (errors.Busy, errors.IdentityRefused) as error:
                 self._turn_away(stream, error)
         except errors.IdentityRefused as error:
-            self._doorman.refuse("handshake", address[0], str(error))
+            self._limiter.refuse("handshake", address[0], str(error))
         except OSError as error:
             log.debug("%s was gone before it was served: %s", address, error)
         finally:
@@ -216,7 +216,7 @@ class Server:
 
     def _check_welcome(self, party: Party, host: str) -> None:
         if (why := self._refusal(party)) is not None:
-            self._doorman.refuse("unwelcome", host, why)
+            self._limiter.refuse("unwelcome", host, why)
             raise errors.IdentityRefused(why)
 
     def _why_not(self, party: Party) -> str | None:

@@ -187,22 +187,22 @@ class Node:
         own = BufferPool("own", config.node.buffers // 2)
         paced = BufferPool("paced", config.node.buffers // 4)
         pinning = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
-        levelling = AntiEntropy(pinning, cluster, self._data_dir, config.repair.sync_interval)
+        anti_entropy = AntiEntropy(pinning, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
         contents = GcRoots(
             pinning, ledger.keeping, ledger.check_collectable, self._copies, ledger.checks.check_complete
         )
         fetcher = Fetcher(local, cluster, own, self._copies)
-        placer = Replicator(local, cluster, self._data_dir / TEMP)
+        replicator = Replicator(local, cluster, self._data_dir / TEMP)
         return Services(
             config=config, caller=caller, identity=self.identity, started=started, local=local, own_buffers=own,
             serve_buffers=BufferPool("serve", config.node.buffers // 4), paced_buffers=paced, cluster=cluster,
             gossip=Gossip(cluster, config.cluster.seeds, self._changed, self._clash, self._on_revoke),
-            clock=clock, pinning=pinning, levelling=levelling, ledger=ledger, keeping=ledger.keeping,
-            circle=ledger.circle, desk=ledger.desk, fetcher=fetcher, placer=placer,
+            clock=clock, pinning=pinning, anti_entropy=anti_entropy, ledger=ledger, keeping=ledger.keeping,
+            raft_cluster=ledger.raft_cluster, proposer=ledger.proposer, fetcher=fetcher, replicator=replicator,
             reader=Reader(local, fetcher, own, paced),
             small=SmallReader(local, cluster, fetcher, own, self._copies),
-            audit=Audit(local, cluster, fetcher, placer, levelling, contents, lambda: self.config),
+            audit=Audit(local, cluster, fetcher, replicator, anti_entropy, contents, lambda: self.config),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (pinning.check, ledger.scrub)),
             traffic=TrafficLog(), invitations=self._invitations, doors=GatewayProcesses(config), s3_door=GatewayProcesses(config, "s3"),
         )
@@ -221,10 +221,10 @@ class Node:
         self._lending.start()
         services.clock.start()
         services.pinning.start()
-        services.levelling.start()
+        services.anti_entropy.start()
         services.ledger.start()
         LifecycleWorker(
-            services.keeping, services.desk, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
+            services.keeping, services.proposer, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
         ).start()
         services.audit.start()
         services.scrub.start()
@@ -253,7 +253,7 @@ class Node:
             self._save_members()
         for change in changes:
             if change.new == "alive" and change.old != "alive":
-                self.services.levelling.sync_soon(change.member.id)
+                self.services.anti_entropy.sync_soon(change.member.id)
 
     def _tell_server(self) -> None:
         members = self.services.cluster.members()
@@ -380,7 +380,7 @@ class Node:
             services.local.store.stop_counting, self._connections.close, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._watch.stop,
             self._lending.stop, services.gossip.stop, self._save_members,
-            services.levelling.stop, services.ledger.stop, services.pinning.stop, services.clock.stop,
+            services.anti_entropy.stop, services.ledger.stop, services.pinning.stop, services.clock.stop,
             services.reader.close, services.small.close, services.fetcher.close, services.cluster.peers.close,
             self._group.close,
             lambda: services.local.run(services.local.store.close), services.local.close, self._lock.close,

@@ -120,7 +120,7 @@ class World:
         self.buffers = BufferPool("test", 16 * MIB)
         self.paced = BufferPool("paced", 4 * MIB)
         self.fetcher = Fetcher(self.local, self.cluster, self.buffers, lambda: replicas)
-        self.placer = Replicator(self.local, self.cluster)
+        self.replicator = Replicator(self.local, self.cluster)
 
     def owners(self, cid: CID, copies: int = 2) -> list[str]:
         return list(self.cluster.ranks(cid.shard)[:copies])

@@ -286,17 +286,17 @@ class Node:
         self.keeper.lost = frozenset(self.keeper.voters) - set(copies.values())
         self.keeper.others = frozenset(copies.values()) - {self.id}
         self.keeper.is_complete = all(node.down_since is None for node in there)
-        if self.keeper.is_clerk:
+        if self.keeper.is_leader:
             known = [
                 VoterCandidate(copies[node.name], node.name, self.world.now - (node.down_since or self.world.now))
                 for node in there if not copies[node.name].endswith("/")
             ]
             self.do(self.keeper.seat(self.now_s, next_voters(self.keeper.voters, known, OUT_AFTER_S)))
-            for other in self.world.clerks:
+            for other in self.world.leaders:
                 self.world.send(other, self, partial(self._meet, other.keeper.level))
         elif self.keeper.has_to_learn:
             anybody = self.world.chance.choice(list(self.world.nodes))
-            self._learn(self.world.chance.choice([anybody, self.keeper.clerk.partition("/")[0] or anybody]))
+            self._learn(self.world.chance.choice([anybody, self.keeper.leader.partition("/")[0] or anybody]))
         self.world.after(0.5, self, self._look_around)
 
     def _meet(self, other: AppliedState) -> None:
@@ -312,7 +312,7 @@ class Node:
             source.do(source.keeper.meet(source.now_s, level, is_leader=False))
             recent = None if level.patched else source.keeper.recent(level.seq)
             page = source.page(level.has) if recent is None else None
-            leader_term, source_id = source.keeper.term if source.keeper.is_clerk else 0, source.id
+            leader_term, source_id = source.keeper.term if source.keeper.is_leader else 0, source.id
             self.world.send(source, self, lambda: self.take(source_id, leader_term, recent, page))
 
         if source is not self:
@@ -394,7 +394,7 @@ class World:
             self.nodes[name] = Node(self, name, Data(level=AppliedState(voters=voters if f"{name}/1" in voters else ())))
 
     @property
-    def clerks(self) -> list[Node]:
+    def leaders(self) -> list[Node]:
         """Who can say how new a table has to be."""
         return [
             node for node in self.nodes.values()

@@ -16,7 +16,7 @@ from p2pfs.core.raft.log import Position
 from tests.sim.ledgers import Data, Node, World
 
 KEYS = "xy"
-HEARSAY_S = 0.1
+UNCONFIRMED_S = 0.1
 """For so long a struck keeper that comes back may take changes, until it has heard that others went on."""
 FAULTS = [
     "crash", "crash", "pause", "pause", "cut", "cut", "cut", "heal", "weather", "stop", "disk", "power", "transfer",
@@ -113,8 +113,8 @@ class Client:
         if node.down_since is not None or node.is_paused:
             self._again(one)
             return
-        guess = node.keeper.clerk or self._chance.choice(node.keeper.voters or (node.id,))
-        clerk, life = world.nodes[guess.partition("/")[0]], node.life
+        guess = node.keeper.leader or self._chance.choice(node.keeper.voters or (node.id,))
+        leader, life = world.nodes[guess.partition("/")[0]], node.life
 
         def answered(outcome: bool | None, at: Position) -> None:
             if outcome is None:
@@ -132,18 +132,18 @@ class Client:
 
         def ask() -> None:
             if one.kind == "read":
-                seq = clerk.keeper.reading(clerk.now_s)
-                world.send(clerk, node, lambda: told(seq))
+                seq = leader.keeper.reading(leader.now_s)
+                world.send(leader, node, lambda: told(seq))
             else:
                 body = json.dumps([one.kind, one.key, one.expected, one.value]).encode()
-                one.is_proposed |= clerk.keeper.is_clerk
-                clerk.propose(body, lambda *outcome: world.send(clerk, node, lambda: answered(*outcome)))
+                one.is_proposed |= leader.keeper.is_leader
+                leader.propose(body, lambda *outcome: world.send(leader, node, lambda: answered(*outcome)))
 
         assert life == node.life
-        if clerk is node:
+        if leader is node:
             ask()
         else:
-            world.send(node, clerk, ask)
+            world.send(node, leader, ask)
 
 
 class Faults:
@@ -157,8 +157,8 @@ class Faults:
     def next(self) -> None:
         world, chance = self._world, self._chance
         names = list(world.nodes)
-        clerks = [name for name, node in world.nodes.items() if node.keeper.is_clerk]
-        node = world.nodes[chance.choice(clerks if clerks and chance.random() < 0.5 else names)]
+        leaders = [name for name, node in world.nodes.items() if node.keeper.is_leader]
+        node = world.nodes[chance.choice(leaders if leaders and chance.random() < 0.5 else names)]
         kind = chance.choice(self._kinds)
         if kind == "heal":
             world.cuts.clear()
@@ -234,7 +234,7 @@ def is_level(world: World) -> bool:
     """There is a clerk, and all tables are where its is."""
     nodes = [node for node in world.nodes.values() if not node.is_lost]
     levels = {(node.level.position, node.level.hash) for node in nodes}
-    return bool(world.clerks) and len(levels) == 1 and not any(node.level.patched for node in nodes)
+    return bool(world.leaders) and len(levels) == 1 and not any(node.level.patched for node in nodes)
 
 
 def calm_down(world: World) -> None:
@@ -245,7 +245,7 @@ def calm_down(world: World) -> None:
         if node.down_since is not None and not node.is_lost:
             node.start()
         world.resume(node)
-    assert any(world.clerks or world.run(1) for _ in range(20)), "nobody can read or write"
+    assert any(world.leaders or world.run(1) for _ in range(20)), "nobody can read or write"
 
 
 def end(world: World) -> None:
@@ -322,7 +322,7 @@ def survive(seed: int) -> int:
         assert not [one for one in gone if one.at in era.synced], "a survivor had what was acknowledged, and it is lost"
         done = [one for one in done if one not in gone]
     late = [one.returned for one in done if one.at not in order]
-    assert not late or max(late) - min(late) < HEARSAY_S, "what was acknowledged is lost"
+    assert not late or max(late) - min(late) < UNCONFIRMED_S, "what was acknowledged is lost"
     return len(world.eras)
 
 

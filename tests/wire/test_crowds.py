@@ -19,7 +19,6 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.pool import Pool
 from p2pfs.core.auth import rights
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net import connection_limits as doorman_module
 from p2pfs.net import listen as listen_module
 from p2pfs.net import server as server_module
 from p2pfs.net import tls
@@ -61,7 +60,7 @@ def ask(node: Running, who: Material) -> Connection:
 def test_silent_strangers_go_when_others_come(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(doorman_module, "STRANGERS_PER_HOST", 3)
+    monkeypatch.setattr(limiter_module, "STRANGERS_PER_HOST", 3)
     before = refused("crowd")
     friend = material(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
@@ -69,7 +68,7 @@ def test_silent_strangers_go_when_others_come(
         assert [read_all(sock) for sock in silent[:7]] == [b""] * 7  # their 10 s are not over by far
         stack.enter_context(contextlib.closing(ask(node, friend)))
         assert refused("crowd") - before == 8
-        assert len(node.server._doorman._strangers) == 2
+        assert len(node.server._limiter._strangers) == 2
 
 
 def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> None:
@@ -89,8 +88,8 @@ def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> Non
 def test_a_flood_of_connections_is_closed_and_friends_that_are_in_are_served(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(doorman_module, "HANDSHAKES_AT_ONCE", 5)
-    monkeypatch.setattr(doorman_module, "HANDSHAKES_PER_S", 0.0)
+    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 5)
+    monkeypatch.setattr(limiter_module, "HANDSHAKES_PER_S", 0.0)
     before, handles = refused("rate"), len(os.listdir("/proc/self/fd"))
     with contextlib.closing(ask(node, material(tmp_path / "friend"))) as friend:
         for number in range(200):
@@ -100,7 +99,7 @@ def test_a_flood_of_connections_is_closed_and_friends_that_are_in_are_served(
         assert friend.request("STATUS") == b"member"
         assert refused("rate") - before == 196
     node.join()
-    assert not node.server._doorman._strangers
+    assert not node.server._limiter._strangers
     assert len(os.listdir("/proc/self/fd")) <= handles
 
 
@@ -111,7 +110,7 @@ def test_a_bug_at_the_door_costs_one_connection_and_not_all_that_come_after(
         raise RuntimeError("a bug")
 
     with monkeypatch.context() as patch:
-        patch.setattr(node.server._doorman, "_may_begin", fail)
+        patch.setattr(node.server._limiter, "_may_begin", fail)
         with node.raw() as sock:
             assert read_all(sock) == b""
     assert "could not be taken in" in caplog.text
@@ -134,15 +133,15 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
         return context
 
     monkeypatch.setattr(tls, "client_context_from_dir", with_option)
-    monkeypatch.setattr(doorman_module, "HANDSHAKES_AT_ONCE", 2)
-    monkeypatch.setattr(doorman_module, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
+    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 2)
+    monkeypatch.setattr(limiter_module, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
     before, client = refused("rate"), material(tmp_path / "client", role="read")
     folder = str(Path(client.key).parent)
     for _ in range(5):
         with contextlib.closing(Pool(node.address, folder)) as pool, pool.connection(Deadline(None)) as one:
             assert one.request("STATUS") == b"client"
     assert refused("rate") > before
-    monkeypatch.setattr(doorman_module, "HANDSHAKES_AT_ONCE", 0)
+    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 0)
     with contextlib.closing(Pool(node.address, folder)) as pool:
         with pytest.raises(errors.DeadlinePassed), pool.connection(Deadline(0.3)):
             pass
@@ -154,7 +153,7 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
 def test_one_member_has_so_many_connections_and_another_gets_in(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(doorman_module, "CONNECTIONS_PER_MEMBER", 4)
+    monkeypatch.setattr(limiter_module, "CONNECTIONS_PER_MEMBER", 4)
     greedy, friend = material(tmp_path / "greedy"), material(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
         kept = [stack.enter_context(contextlib.closing(ask(node, greedy))) for _ in range(4)]
@@ -167,7 +166,7 @@ def test_one_member_has_so_many_connections_and_another_gets_in(
 
 
 def test_one_address_has_a_half_at_most(node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    node.server._doorman._max_seats = 6
+    node.server._limiter._max_seats = 6
     with contextlib.ExitStack() as stack:
         for number in range(3):
             stack.enter_context(contextlib.closing(ask(node, material(tmp_path / f"m{number}"))))
@@ -180,7 +179,7 @@ def test_one_address_has_a_half_at_most(node: Running, monkeypatch: pytest.Monke
 def test_a_flood_makes_a_line_of_the_log_now_and_then(
     node: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(doorman_module, "HANDSHAKES_AT_ONCE", 0)
+    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 0)
     for _ in range(50):
         with node.raw() as sock:
             assert read_all(sock) == b""
@@ -192,8 +191,8 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
-    monkeypatch.setattr(doorman_module, "MESSAGES_AT_ONCE", 100_000)
-    monkeypatch.setattr(node.server._doorman, "_clock", Clock())  # it stands still: room comes back with time
+    monkeypatch.setattr(limiter_module, "MESSAGES_AT_ONCE", 100_000)
+    monkeypatch.setattr(node.server._limiter, "_clock", Clock())  # it stands still: room comes back with time
 
     def answer(session: Session, line: Line) -> None:
         session.body()
@@ -207,7 +206,7 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
         assert not pauses, "blocks are no messages"
         one.request("PIN", body=bytes(60_000))
         one.request("PIN", body=b"")
-        expected = (2 * 60_000 + 40_000 / 4 + doorman_module.REQUEST_BYTES - 100_000) / doorman_module.MESSAGES_PER_S
+        expected = (2 * 60_000 + 40_000 / 4 + limiter_module.REQUEST_BYTES - 100_000) / limiter_module.MESSAGES_PER_S
         assert pauses == [pytest.approx(expected, rel=0.1)]
         with contextlib.closing(ask(node, greedy)) as another:
             another.request("PIN", body=b"")
@@ -277,52 +276,52 @@ def sock() -> Iterator[socket.socket]:
 
 def test_who_waits_may_begin_again(sock: socket.socket) -> None:
     clock = Clock()
-    doorman = ConnectionLimiter(100, clock)
-    admitted = [doorman.admit(sock, "10.0.0.1") for _ in range(doorman_module.HANDSHAKES_AT_ONCE + 10)]
+    limiter = ConnectionLimiter(100, clock)
+    admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(limiter_module.HANDSHAKES_AT_ONCE + 10)]
     assert admitted.count(None) == 10
-    assert doorman.admit(sock, "10.0.0.2") is not None
+    assert limiter.admit(sock, "10.0.0.2") is not None
     clock.now += 1.0
-    admitted = [doorman.admit(sock, "10.0.0.1") for _ in range(100)]
-    assert 100 - admitted.count(None) == doorman_module.HANDSHAKES_PER_S
+    admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(100)]
+    assert 100 - admitted.count(None) == limiter_module.HANDSHAKES_PER_S
 
 
 def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> None:
-    doorman = ConnectionLimiter(100, Clock())
-    for number in range(doorman_module.STRANGERS + 50):
-        assert doorman.admit(sock, f"10.0.{number // 250}.{number % 250}") is not None
-    assert len(doorman._strangers) == doorman_module.STRANGERS
-    assert next(iter(doorman._strangers)).host == "10.0.0.50"
+    limiter = ConnectionLimiter(100, Clock())
+    for number in range(limiter_module.STRANGERS + 50):
+        assert limiter.admit(sock, f"10.0.{number // 250}.{number % 250}") is not None
+    assert len(limiter._strangers) == limiter_module.STRANGERS
+    assert next(iter(limiter._strangers)).host == "10.0.0.50"
 
 
 def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None:
-    doorman = ConnectionLimiter(100, Clock())
-    for number in range(3 * doorman_module.HOSTS):
-        stranger = doorman.admit(sock, f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
+    limiter = ConnectionLimiter(100, Clock())
+    for number in range(3 * limiter_module.HOSTS):
+        stranger = limiter.admit(sock, f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
         assert stranger is not None
-        doorman.forget(stranger)
-    assert len(doorman._hosts) == doorman_module.HOSTS
-    assert not doorman._strangers
+        limiter.forget(stranger)
+    assert len(limiter._hosts) == limiter_module.HOSTS
+    assert not limiter._strangers
 
 
 def test_seats_are_given_back(sock: socket.socket) -> None:
-    doorman = ConnectionLimiter(2, Clock())
+    limiter = ConnectionLimiter(2, Clock())
     party = Party(MEMBER, "member", "10.0.0.1:5", rights.OF_MEMBER)
-    with doorman.seat(party), pytest.raises(errors.Busy, match=r"10\.0\.0\.1 has 1 "), doorman.seat(party):
+    with limiter.seat(party), pytest.raises(errors.Busy, match=r"10\.0\.0\.1 has 1 "), limiter.seat(party):
         pass
-    with pytest.raises(ZeroDivisionError), doorman.seat(party):
+    with pytest.raises(ZeroDivisionError), limiter.seat(party):
         raise ZeroDivisionError
-    assert not doorman._seats
+    assert not limiter._seats
 
 
 def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socket.socket) -> None:
     """A hundred on one machine, each with its seven connections; and strangers with certificates take all the rest."""
-    doorman = ConnectionLimiter(512, Clock())
+    limiter = ConnectionLimiter(512, Clock())
     members = {f"{number:032}": (f"10.0.0.1:{5000 + number}",) for number in range(100)}
-    doorman.know(members)
-    assert None not in [doorman.admit(sock, "10.0.0.1") for _ in range(700)]
+    limiter.know(members)
+    assert None not in [limiter.admit(sock, "10.0.0.1") for _ in range(700)]
 
     def seat(id: str, host: str = "10.0.0.1") -> contextlib.AbstractContextManager[None]:
-        return doorman.seat(Party(id, "member", f"{host}:5", rights.OF_MEMBER))
+        return limiter.seat(Party(id, "member", f"{host}:5", rights.OF_MEMBER))
 
     with contextlib.ExitStack() as stack:
         for id in list(members)[1:]:
@@ -331,25 +330,25 @@ def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socke
         with contextlib.suppress(errors.Busy):
             for number in range(1000):
                 stack.enter_context(seat(f"x{number}", f"10.0.1.{number % 250}"))
-        for _ in range(doorman_module.SEATS_FOR_PROBES):
+        for _ in range(limiter_module.SEATS_FOR_PROBES):
             stack.enter_context(seat(next(iter(members))))
         with pytest.raises(errors.Busy):
             stack.enter_context(seat(next(iter(members))))
 
 
 def test_a_client_with_a_network_of_its_own_has_no_more_seats_than_one_with_an_address() -> None:
-    doorman = ConnectionLimiter(512, Clock())
+    limiter = ConnectionLimiter(512, Clock())
     parties = [Party(MEMBER, "client", f"[2001:db8::{number:x}]:5", rights.OF_GUEST) for number in range(40)]
-    most = doorman_module.CONNECTIONS_PER_MEMBER
+    most = limiter_module.CONNECTIONS_PER_MEMBER
     with contextlib.ExitStack() as stack:
         for party in parties[:most]:
-            stack.enter_context(doorman.seat(party))
-        with pytest.raises(errors.Busy, match=r"in 2001:db8::/64 has 36 connections"), doorman.seat(parties[most]):
+            stack.enter_context(limiter.seat(party))
+        with pytest.raises(errors.Busy, match=r"in 2001:db8::/64 has 36 connections"), limiter.seat(parties[most]):
             pass
         for other in (parties[most]._replace(id="b" * 32), parties[0]._replace(address="[2001:db8:0:1::1]:5")):
-            stack.enter_context(doorman.seat(other))
-    assert not doorman._seats
-    assert len({doorman_module.who(party) for party in parties}) == 1, "and no more of the buffers"
+            stack.enter_context(limiter.seat(other))
+    assert not limiter._seats
+    assert len({limiter_module.who(party) for party in parties}) == 1, "and no more of the buffers"
 
 
 @pytest.mark.parametrize(("one", "other", "same"), [

@@ -11,9 +11,9 @@ from p2pfs.core.raft.messages import AppendEntries, Message
 class NotLeader(Exception):
     """Only the clerk can do that."""
 
-    def __init__(self, clerk: str) -> None:
-        super().__init__(f"the clerk is {clerk or 'not known'}")
-        self.clerk = clerk
+    def __init__(self, leader: str) -> None:
+        super().__init__(f"the clerk is {leader or 'not known'}")
+        self.leader = leader
         """Its id; empty: not known."""
 
 

@@ -86,7 +86,7 @@ class Raft:
         """`report_loss` gives a new leader's first command if those voters may have lost acknowledged changes."""
         self.id = id
         self.term = saved.term
-        self.clerk = ""
+        self.leader = ""
         """Whom this node counts on; empty: nobody."""
         self.lost: frozenset[str] = frozenset()
         """Keepers that never come back, by the operator's word, or because their ledger is another one now."""
@@ -149,14 +149,14 @@ class Raft:
         return self._log.voters
 
     @property
-    def is_clerk(self) -> bool:
+    def is_leader(self) -> bool:
         """It takes proposals."""
         return self._office is not None
 
     @property
     def has_to_learn(self) -> bool:
         """No clerk tells it what is new: it is no voter, or was one and has not heard that it no longer is."""
-        return not self._office and (self.id not in self.voters or not self.clerk or self.level.patched > 0)
+        return not self._office and (self.id not in self.voters or not self.leader or self.level.patched > 0)
 
     @property
     def is_stuck(self) -> bool:
@@ -215,7 +215,7 @@ class Raft:
                     return self.transfer(now_s, faster)
                 self._say_to(self._witnesses(), RequestVote(self.term + 1, self._last, is_trial=True))
         elif now_s >= self._stand_s and (self.id in self.voters or self.is_stuck):
-            self.clerk = ""
+            self.leader = ""
             if self._may_stand:
                 self._stand(now_s, is_trial=True)
         return self._step(now_s)
@@ -226,7 +226,7 @@ class Raft:
         if not all(0 < len(body) <= MAX_BODY_BYTES for body in bodies):
             raise ValueError(f"a command has 1 to {MAX_BODY_BYTES} bytes")
         if self._office is None or self._office.transferee:
-            raise NotLeader(self.clerk)
+            raise NotLeader(self.leader)
         self._new += tuple(self._log.append(self.term, self._office.salt, body) for body in bodies)
         return self._step(now_s)
 
@@ -242,7 +242,7 @@ class Raft:
         Raises NotClerk; ValueError for more than one change.
         """
         if self._office is None:
-            raise NotLeader(self.clerk)
+            raise NotLeader(self.leader)
         if not voters or len(set(voters) ^ set(self.voters)) > 1:
             raise ValueError("voters change one at a time")
         self._office.wanted = tuple(voters)
@@ -256,7 +256,7 @@ class Raft:
     def transfer(self, now_s: float, voter: str) -> Step:
         """Hand over to that voter as soon as it has the whole log (section 3.10). Raises NotClerk."""
         if self._office is None:
-            raise NotLeader(self.clerk)
+            raise NotLeader(self.leader)
         self._office.transferee, self._office.transfer_until_s = voter, now_s + self._timing.patience_s
         return self._step(now_s)
 
@@ -282,7 +282,7 @@ class Raft:
 
     def halt(self) -> None:
         """For others this is a crash. The owner goes on with a new `Raft`."""
-        self.is_halted, self._office, self.clerk = True, None, ""
+        self.is_halted, self._office, self.leader = True, None, ""
 
     def learn(self, now_s: float, news: AppendEntries) -> Step:
         """Committed entries, from any node's `recent`."""
@@ -365,7 +365,7 @@ class Raft:
         """How up to date this node is in an election."""
         return self._log.last._replace(term=0) if self.is_partial else self._log.last
 
-    def _counts_on_clerk(self, now_s: float) -> bool:
+    def _counts_on_leader(self, now_s: float) -> bool:
         if self._office:
             return self._office.has_lease(now_s)
         return now_s < self._heard_s + self._timing.patience_s
@@ -373,15 +373,15 @@ class Raft:
     def _wait(self, since_s: float) -> None:
         self._stand_s = since_s + self._timing.patience_s * (1 + self._chance.random() / 2)
 
-    def _follow(self, term: int, clerk: str, now_s: float) -> None:
+    def _follow(self, term: int, leader: str, now_s: float) -> None:
         if term > self.term:
             self.term, self._vote = term, ""
         if self._office:
             self._office = None
             self._heard_s = -math.inf
             self._wait(now_s)
-        self.clerk = clerk
-        self._has_stood &= not clerk
+        self.leader = leader
+        self._has_stood &= not leader
         self._votes.clear()
 
     def _stand(self, now_s: float, is_trial: bool, is_bidden: bool = False) -> None:
@@ -398,7 +398,7 @@ class Raft:
             era = era_of(max(self.term, self._log.last.term)) + 1 + int(ERAS * self._chance.random())
             self._asked, self._needed = era * ERA, self.others
         if not is_trial:
-            self.term, self._vote, self.clerk = self._asked, self.id, ""
+            self.term, self._vote, self.leader = self._asked, self.id, ""
         ask = RequestVote(self._asked, self._last, is_trial, is_bidden)
         self._say_to(self.voters if self._needed is None else self._needed, ask)
         if is_trial and self._needed is None:
@@ -414,7 +414,7 @@ class Raft:
         return self._chance.sample(others, k=min(len(others), WITNESSES))
 
     def _be_asked(self, now_s: float, sender: str, ask: RequestVote) -> None:
-        if self._counts_on_clerk(now_s) and not ask.is_bidden:
+        if self._counts_on_leader(now_s) and not ask.is_bidden:
             is_given = False
         else:
             if ask.term > self.term and not ask.is_trial:
@@ -452,7 +452,7 @@ class Raft:
             return
         first_command = self._report_loss(partial) if (partial := self._voters_with_losses()) else b""
         self._votes.clear()
-        self.clerk, self.is_partial, self._has_stood = self.id, False, False
+        self.leader, self.is_partial, self._has_stood = self.id, False, False
         self._office = Leader(self.id, self.term, self._log, self._timing, now_s, int(HASH_MASK * self._chance.random()))
         self._new += (self._log.append(self.term, self._office.salt, first_command, voters),)
 
@@ -505,7 +505,7 @@ class Raft:
         """A node has another history, with that term. A leader's replaces this one, and so does one of a later era."""
         if is_sole_voter and self._outranks_sole_voter(term):
             return self._step(now_s)
-        if is_leader and term == self.level.term == self.term and self._counts_on_clerk(now_s):
+        if is_leader and term == self.level.term == self.term and self._counts_on_leader(now_s):
             self._follow(term + 1, "", now_s)  # An election decides which of two histories with one term goes on.
         elif is_leader if self.is_partial else self._is_older_than(term) or (is_leader and term >= self.level.term):
             return self.give_up(term)

@@ -73,7 +73,7 @@ class Membership:
         """How often this node stood still for more than `stall_s`."""
         self._chance = chance
         self._table = MemberTable(timing)
-        self._hearsay = UnconfirmedMembers(timing.max_members)
+        self._unconfirmed = UnconfirmedMembers(timing.max_members)
         self._health = LocalHealth()
         self._news = Broadcasts()
         self._round = ProbeOrder(chance)
@@ -123,7 +123,7 @@ class Membership:
 
         Without those that left, by what is known here: who was off has not heard of it yet, and tells old news.
         """
-        return [told for told in self._hearsay.unmet(self._now) if not self._has_left(told.row)]
+        return [told for told in self._unconfirmed.unmet(self._now) if not self._has_left(told.row)]
 
     def _has_left(self, told: Member) -> bool:
         row = self._table.get(told.id)
@@ -181,7 +181,7 @@ class Membership:
     def next_stranger(self, now: float) -> Member | None:
         """Whom to ping because others told of it: it has to be met before it counts. None when there is nobody."""
         self._advance(now)
-        target = self._hearsay.next()
+        target = self._unconfirmed.next()
         if target:
             self._probing.add(target.id)
         return target
@@ -203,7 +203,7 @@ class Membership:
     def probe_failed(self, now: float, id: str) -> list[Member]:
         """It did not answer: who may try for us. Follow with `indirect_ok` or `indirect_failed`, helpers or none."""
         self._advance(now)
-        told = self._hearsay.told(id)
+        told = self._unconfirmed.told(id)
         if id in self._probing:
             self._table.missed(now, id)
         if id not in self._probing or not (told or id in self._table.reachable):
@@ -217,9 +217,9 @@ class Membership:
         """A helper reached it."""
         self._advance(now)
         self._probing.discard(id)
-        told = self._hearsay.told(id)
+        told = self._unconfirmed.told(id)
         changes = self._take(now, told.row, id) if told else []
-        self._hearsay.drop(id)
+        self._unconfirmed.drop(id)
         self._table.saw(now, id)
         return changes
 
@@ -231,8 +231,8 @@ class Membership:
         `is_refused`: its host said that nobody listens there, which is no sign of anybody being slow.
         """
         self._advance(now)
-        is_stranger = self._hearsay.told(id) is not None
-        self._hearsay.missed(now, id)
+        is_stranger = self._unconfirmed.told(id) is not None
+        self._unconfirmed.missed(now, id)
         if id not in self._probing:
             return []
         self._probing.discard(id)
@@ -263,7 +263,7 @@ class Membership:
             elif row.id in self.revoked:
                 continue
             elif row.is_reachable and source_id not in ("", row.id) and not self._table.is_proven(row.id):
-                self._hearsay.note(row, source_id)
+                self._unconfirmed.note(row, source_id)
             else:
                 changes += self._take(now, row, source_id)
         self._table.spoke(now, source_id)
@@ -279,7 +279,7 @@ class Membership:
             return []
         self._schedule(change, source_id)
         if self._table.is_proven(row.id):
-            self._hearsay.drop(row.id)
+            self._unconfirmed.drop(row.id)
         if source_id and self._table.is_proven(row.id):
             self._news.replace(row)
         return [change]
@@ -403,7 +403,7 @@ class Membership:
         self._advance(now)
         changes = []
         for id in self.revoked.merge(ids):
-            self._hearsay.drop(id)
+            self._unconfirmed.drop(id)
             row = self._table.get(id)
             if row is not None and row.state != "left":
                 changes += self._take(now, row._replace(state="left", dead_s=0), self.me.id)

@@ -56,13 +56,13 @@ def _authorize(check: Check, right: Right) -> None:
     lacking = asked.lack(right, check.bucket)
     if lacking is None:
         is_exempt = not check.bucket or (action in ON_POLICY and asked.may(Right.ADMINISTER))
-        if not is_exempt and _decide(check, asked.shelves.policy(check.bucket)) is False:
+        if not is_exempt and _decide(check, asked.backend.policy(check.bucket)) is False:
             raise S3Error("AccessDenied", f"The bucket's policy denies s3:{action}")
         return
     by_name = right is Right.ADMINISTER
     if action in OF_ROLES or (by_name and action not in BY_NAME):
         raise lacking
-    if not _is_granted(check, asked.shelves.bucket(check.bucket), by_name):
+    if not _is_granted(check, asked.backend.bucket(check.bucket), by_name):
         raise S3Error("AccessDenied", f"s3:{action} is not allowed. {lacking.message}")
 
 
@@ -92,7 +92,7 @@ def authorize_inputs(asked: S3Request, action: str) -> None:
             need(asked, Right.STORE, "PutBucketObjectLockConfiguration", asked.bucket)
             need(asked, Right.STORE, "PutBucketVersioning", asked.bucket)
     elif action == "DeleteBucket":
-        _authorize_loss_of_settings(asked, asked.shelves.bucket(asked.bucket))
+        _authorize_loss_of_settings(asked, asked.backend.bucket(asked.bucket))
 
 
 def authorize_copied_tags(asked: S3Request, bucket: str, source: Object, version_id: str) -> None:
@@ -121,7 +121,7 @@ def redact(asked: S3Request, found: Object) -> Object:
 
     Amazon also hides them where nothing allows them; here, released versions have shown them to every reader.
     """
-    if not (found.tags or found.lock) or not (policy := asked.shelves.policy(asked.bucket)):
+    if not (found.tags or found.lock) or not (policy := asked.backend.policy(asked.bucket)):
         return found
     version_id = asked.query.get("versionId", "")
 
@@ -152,7 +152,7 @@ def _authorize_loss_of_settings(asked: S3Request, bucket: Bucket) -> None:
 
 def need_some(asked: S3Request, right: Right) -> None:
     """Go on only if there may be keys in the bucket that who asks may do this with: each is looked at later."""
-    bucket, lacking = asked.shelves.bucket(asked.bucket), asked.lack(right, asked.bucket)
+    bucket, lacking = asked.backend.bucket(asked.bucket), asked.lack(right, asked.bucket)
     if lacking is not None and not bucket.acl and not bucket.policy:
         raise lacking
 
@@ -173,7 +173,7 @@ def _is_granted(check: Check, bucket: Bucket, by_name: bool = False) -> bool:
 def _object_acl(check: Check, bucket: Bucket) -> str:
     """A caller who may list a key may know that it is missing. Raises S3Error."""
     try:
-        return check.asked.shelves.object(bucket.name, check.key, check.version_id).acl
+        return check.asked.backend.object(bucket.name, check.key, check.version_id).acl
     except S3Error:
         if _is_granted(Check(check.asked, "ListBucket", bucket.name, prefix=check.key), bucket):
             raise
@@ -184,7 +184,7 @@ def _decide(check: Check, policy: str, by_name: bool = False) -> bool | None:
     if not policy:
         return None
     asked = check.asked
-    return decide_for(asked.request, policy, asked.whose, check.action, check.resource, check.value, by_name)
+    return decide_for(asked.wsgi, policy, asked.whose, check.action, check.resource, check.value, by_name)
 
 
 def _decide_grant(check: Check, bucket: Bucket, by_name: bool = False) -> bool | None:

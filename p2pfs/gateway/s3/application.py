@@ -35,7 +35,7 @@ class S3Application:
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
-        self._shelves = Backend(node)
+        self._backend = Backend(node)
         self._signers = Signers(node)
         self._domains: list[str] = []
 
@@ -46,7 +46,7 @@ class S3Application:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Answer one request."""
         began = time.monotonic()
-        asked = S3Request(environ, self._node, self._shelves, self._signers, self._domains)
+        asked = S3Request(environ, self._node, self._backend, self._signers, self._domains)
         response = self._answer(asked)
         response.headers["x-amz-request-id"] = asked.id
         response.headers.setdefault("Server", "p2pfs")
@@ -90,7 +90,7 @@ def _with_hint(asked: S3Request, error: S3Error) -> S3Error:
     if error.code not in ("NoSuchBucket", "InvalidBucketName", "MethodNotAllowed") or not dot or label.isdigit():
         return error
     try:
-        if asked.address.is_by_host or not asked.shelves.seen(label):
+        if asked.address.is_by_host or not asked.backend.seen(label):
             return error
     except errors.P2pfsError:
         return error

@@ -77,7 +77,7 @@ class Check(NamedTuple):
         if name in HEADER_KEYS:
             return asked.headers.get(HEADER_KEYS[name])
         if name.startswith("aws:"):
-            return global_value(name, asked.request, asked.whose, asked.node)
+            return global_value(name, asked.wsgi, asked.whose, asked.node)
         if detail == "versionid":
             return self.version_id or None
         if detail.startswith("existingobjecttag/"):
@@ -97,7 +97,7 @@ class Check(NamedTuple):
 
     def _existing_tags(self) -> Mapping[str, str]:
         try:
-            return self.asked.shelves.object(self.bucket, self.key, self.version_id).tags
+            return self.asked.backend.object(self.bucket, self.key, self.version_id).tags
         except S3Error as error:
             if not error.code.startswith("NoSuch"):
                 raise

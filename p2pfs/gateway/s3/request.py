@@ -58,12 +58,12 @@ class S3Request:
     """One request."""
 
     def __init__(
-        self, environ: dict[str, Any], node: NodeClient, shelves: Backend, signers: Signers, domains: list[str]
+        self, environ: dict[str, Any], node: NodeClient, backend: Backend, signers: Signers, domains: list[str]
     ) -> None:
         self._environ = environ
         self.body: Body = environ["wsgi.input"]
         self.node = node
-        self.shelves = shelves
+        self.backend = backend
         self.method: str = environ["REQUEST_METHOD"]
         self.id = os.urandom(8).hex().upper()
         """Names the request in answers and in the log."""
@@ -92,7 +92,7 @@ class S3Request:
         self.form = form
 
     @property
-    def request(self) -> Request:
+    def wsgi(self) -> Request:
         """For what few operations ask: where it came from, and by which URL."""
         return Request(self._environ)
 

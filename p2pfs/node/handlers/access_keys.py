@@ -43,7 +43,7 @@ def keys(services: Services, session: Session, line: Line) -> None:
 def signer(services: Services, session: Session, line: Line) -> None:
     """SIGNER: what an access key may, and its secret, for a door that has to check a signature."""
     name = str(wire.parse_json(session.body(), dict).get("access_key"))
-    services.desk.refresh()
+    services.proposer.refresh()
     row = services.keeping.read(lambda reader: reader.row(RowKey(KIND, "", name)))
     if row is None:
         raise errors.NotFound(f"there is no access key {name[:128]!r}")
@@ -97,25 +97,25 @@ def _new(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
         raise errors.UsageError("a bucket's name has up to 63 characters")
     value = {"role": role, "bucket": bucket, "at": time.time_ns() // 1_000_000, "secret": _seal(services, name, secret)}
     place = RowKey(KIND, "", name)
-    services.circle.need()
-    if services.desk.change(Change(((place, json.dumps(value)),), ((place, ABSENT),))) == place:
+    services.raft_cluster.need()
+    if services.proposer.change(Change(((place, json.dumps(value)),), ((place, ABSENT),))) == place:
         raise errors.Refused(f"there is an access key {name} already")
     return {"access_key": name, "secret_key": secret, "role": role, "bucket": bucket}
 
 
 def _list(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
-    services.desk.refresh()
+    services.proposer.refresh()
     rows = services.keeping.read(lambda reader: reader.after(RowKey(KIND), _MOST))
     return {"keys": list(map(_shown, rows))}
 
 
 def _remove(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
     place = RowKey(KIND, "", str(wish.get("access_key")))
-    services.desk.refresh()
+    services.proposer.refresh()
     row = services.keeping.read(lambda reader: reader.row(place))
     if row is None:
         raise errors.NotFound(f"there is no access key {place.key[:128]!r}")
-    services.desk.change(Change(((place, None),)))
+    services.proposer.change(Change(((place, None),)))
     return _shown(row)
 
 

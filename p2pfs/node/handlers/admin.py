@@ -160,7 +160,7 @@ def is_drained(services: Services) -> bool:
     And it is no voter. Asks the others, for some seconds at most.
     """
     copies = services.cluster.limited(services.config.cluster.write_quorum)
-    return services.audit.is_drained and not _is_voter(services) and services.levelling.is_known_elsewhere(copies)
+    return services.audit.is_drained and not _is_voter(services) and services.anti_entropy.is_known_elsewhere(copies)
 
 
 def _is_voter(services: Services) -> bool:

@@ -24,8 +24,8 @@ def dump(services: Services, session: Session, line: Line) -> None:
     """DUMP: buckets, access keys, objects and versions as of one moment, in the format of `core.meta.ledger_dump`."""
     header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     try:
-        services.desk.sync()
-        services.desk.refresh()
+        services.proposer.sync()
+        services.proposer.refresh()
     except errors.Unreachable as error:  # metadata is lost, or a majority is away: export what this node has
         header["warning"] = str(error)
     session.part(ledger_dump.header_line(**header))

@@ -25,7 +25,7 @@ def can_stop(services: Services, session: Session, line: Line) -> None:
         request = services.audit.look_for_only_copies()
         waiting.for_pass(request)
         report = request.report
-        has_pins_elsewhere = services.levelling.is_known_elsewhere(1)
+        has_pins_elsewhere = services.anti_entropy.is_known_elsewhere(1)
         of_buckets, about_buckets = against_stopping_voter(overview(services).ledger, cluster.id)
     blocks, size = report.only_here
     takers = [peer for peer in cluster.live_peers() if not peer.member.drains and peer.member.capacity]

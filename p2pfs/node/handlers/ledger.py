@@ -28,23 +28,23 @@ def keep(services: Services, session: Session, line: Line) -> None:
 
 def learn(services: Services, session: Session, line: Line) -> None:
     """LEARN: what changed after the change that the caller has."""
-    session.reply(services.circle.teach(member_id(session), wire.parse_json(session.body(), dict)))
+    session.reply(services.raft_cluster.teach(member_id(session), wire.parse_json(session.body(), dict)))
 
 
 def enter(services: Services, session: Session, line: Line) -> None:
     """ENTER: make changes, or say of each what was not as its writer saw it."""
     changes = [Change.from_wire(row) for row in wire.parse_json(session.body(), list)]
-    session.reply(wire.dump_json(services.desk.decide(changes)))
+    session.reply(wire.dump_json(services.proposer.decide(changes)))
 
 
 def newest(services: Services, session: Session, line: Line) -> None:
     """NEWEST: the number of the last change that somebody may have seen, and what the caller lacks of them."""
-    session.reply(services.desk.newest_and_news(line.args[0]))
+    session.reply(services.proposer.newest_and_news(line.args[0]))
 
 
 def found(services: Services, session: Session, line: Line) -> None:
     """FOUND: say whether there is a ledger, and promise to begin none."""
-    session.reply(services.circle.promise(member_id(session)))
+    session.reply(services.raft_cluster.promise(member_id(session)))
 
 
 def raft(services: Services, session: Session, line: Line) -> None:
@@ -67,7 +67,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
         session.reply(wire.dump_json({"stamp_ms": clock.object_stamp_ms(), "confirmed_ms": clock.confirmed_ms()}))
         return
     if not wish.get("is_old_enough"):
-        services.desk.refresh()
+        services.proposer.refresh()
     answer = services.keeping.read(lambda reader: _answer(reader, wish))
     while len(body := wire.dump_json(answer)) > wire.MAX_BLOCK and len(found := answer.get("rows", ())) > 1:
         answer |= {"rows": found[: max(1, len(found) * wire.MAX_BLOCK // len(body))], "is_cut": True}
@@ -93,5 +93,5 @@ def _answer(reader: LedgerReader, wish: dict[str, Any]) -> dict[str, Any]:
 def change(services: Services, session: Session, line: Line) -> None:
     """CHANGE: one change; the number that it got, or the place that was not as it was seen."""
     wanted = Change.from_wire(wire.parse_json(session.body(), dict))
-    services.circle.need()
-    session.reply(wire.dump_json({"outcome": orphaned_uploads.apply(services.keeping, services.desk, wanted)}))
+    services.raft_cluster.need()
+    session.reply(wire.dump_json({"outcome": orphaned_uploads.apply(services.keeping, services.proposer, wanted)}))

@@ -55,7 +55,7 @@ class Request(NamedTuple):
 def handle_conflicts(services: Services, session: Session, line: Line) -> None:
     """CONFLICTS: list, restore or discard them; a line for each."""
     request = Request.parse(session.body())
-    services.desk.sync()
+    services.proposer.sync()
     groups = [
         RowKey(kind, bucket, "", restore.FIRST) for kind, bucket in services.keeping.read(methodcaller("groups"))
         if kind.startswith(conflicts.PREFIX) and request.history in ("", restore.history_of(RowKey(kind)))

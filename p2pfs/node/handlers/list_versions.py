@@ -59,7 +59,7 @@ def _is_pinned(services: Services, name: str) -> bool:
 
     if look():
         return True
-    services.levelling.catch_up()
+    services.anti_entropy.catch_up()
     return look()
 
 

@@ -35,8 +35,8 @@ def put_object(services: Services, session: Session, line: Line) -> None:
     bucket, key = split_name(line.args[1])
     if not key:
         raise errors.UsageError(f"{line.args[1]!r}: an object is called {SCHEME}BUCKET/KEY")
-    shelves = objects(services)
-    shelves.bucket(bucket)
+    backend = objects(services)
+    backend.bucket(bucket)
     cid = find(services, line).cid
     entry = services.reader.entry(cid)
     if entry["type"] != "file":
@@ -47,7 +47,7 @@ def put_object(services: Services, session: Session, line: Line) -> None:
         renew(services, ingest)
         ingest.keep()
         kind = mimetypes.guess_type(key)[0]
-        shelves.put(bucket, key, {
+        backend.put(bucket, key, {
             "cid": str(cid), "size": entry["size"], "blocks": blocks, "replicas": services.config.cluster.replicas,
             # As of an upload in parts, by which clients know that it is no MD5 of the content.
             "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": kind} if kind else {},

@@ -141,7 +141,7 @@ def pin(services: Services, session: Session, line: Line) -> None:
     answer = {"changed": changed, "refused": refused, "full": full}
     if changed < len(records) and (tombstone := pinning.outranked(records)):
         answer["outranked_by"] = tombstone
-    seen = {} if records else {"seen": services.levelling.levels.seen()}
+    seen = {} if records else {"seen": services.anti_entropy.levels.seen()}
     session.reply(wire.dump_json(answer | seen))
 
 

@@ -42,12 +42,12 @@ def find(services: Services, line: Line) -> Found:
 def names(services: Services) -> Resolver:
     """What REFs mean, for users."""
     grace_s = services.config.storage.gc_grace
-    return Resolver(services.pinning, services.fetcher, services.levelling, objects(services), grace_s)
+    return Resolver(services.pinning, services.fetcher, services.anti_entropy, objects(services), grace_s)
 
 
 def objects(services: Services) -> Objects:
     """What is in buckets."""
-    return Objects(services.keeping, services.desk, services.clock.object_stamp_ms)
+    return Objects(services.keeping, services.proposer, services.clock.object_stamp_ms)
 
 
 def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
@@ -157,21 +157,21 @@ def list_entries(services: Services, session: Session, line: Line) -> None:
 
 
 def _entries(services: Services, line: Line) -> Iterable[dict[str, Any]]:
-    ref, shelves = line.args[0], objects(services)
+    ref, backend = line.args[0], objects(services)
     if ref == SCHEME:
-        return shelves.buckets()
+        return backend.buckets()
     if ref.startswith(SCHEME):
         try:
-            shelves.bucket(split_name(ref)[0])
+            backend.bucket(split_name(ref)[0])
         except (errors.NotFound, errors.Unready) as error:
             return services.reader.entries(names(services).pin_without_bucket(ref, error).cid)
     else:
         try:
             return services.reader.entries(find(services, line).cid)
         except errors.NotFound:
-            if not shelves.has_bucket(split_name(ref)[0]):
+            if not backend.has_bucket(split_name(ref)[0]):
                 raise
-    return map(_object_row, shelves.listed(*split_name(ref)))
+    return map(_object_row, backend.listed(*split_name(ref)))
 
 
 def _object_row(row: Row) -> dict[str, Any]:

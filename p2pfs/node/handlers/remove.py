@@ -144,7 +144,7 @@ def find_to_restore(services: Services, ref: str) -> list[Pin]:
     try:
         return to_restore(services, ref)
     except errors.NotFound:
-        services.levelling.catch_up()  # it may have been removed at another node, a moment ago
+        services.anti_entropy.catch_up()  # it may have been removed at another node, a moment ago
         return to_restore(services, ref)
 
 

@@ -74,7 +74,7 @@ class Restorer:
         with running(self._session, ingest):
             for is_in_bucket in (False, True):
                 stage = [it for it in items if not it.outcome and bool(it.row.place.bucket) is is_in_bucket]
-                self._services.desk.sync()
+                self._services.proposer.sync()
                 for item, plan in zip(stage, self._plans(stage), strict=True):
                     if plan.outcome in NOT_APPLIED:
                         item.outcome, item.reason = plan.outcome, plan.reason
@@ -138,7 +138,7 @@ class Restorer:
             elif item.attempts == ATTEMPTS:
                 item.outcome, item.reason = SKIPPED, "others write it at the same time; run the command again"
         if planned:
-            self._services.desk.sync()
+            self._services.proposer.sync()
 
     def _change(self, item: Item, plan: Plan) -> Change:
         rows, seen = list(plan.change.rows), list(plan.change.seen)
@@ -160,7 +160,7 @@ class Restorer:
 def submit(services: Services, changes: list[Change]) -> Iterator[int | RowKey]:
     """The outcomes of any number of changes. Raises NoSpace if the leader's disk is full."""
     for batch in _messages(changes):
-        for outcome in services.desk.submit(batch):
+        for outcome in services.proposer.submit(batch):
             if outcome == RowKey(FULL):  # with a bucket it is a quota, which concerns that change alone
                 check_quota(outcome)
             yield outcome

@@ -60,13 +60,13 @@ class Services:
     gossip: Gossip
     clock: ClusterClock
     pinning: ReplicatedCatalog
-    levelling: AntiEntropy
+    anti_entropy: AntiEntropy
     ledger: ReplicatedLedger
     keeping: RaftNode
-    circle: RaftCluster
-    desk: Proposer
+    raft_cluster: RaftCluster
+    proposer: Proposer
     fetcher: Fetcher
-    placer: Replicator
+    replicator: Replicator
     reader: Reader
     small: SmallReader
     audit: Audit

@@ -31,7 +31,7 @@ def write(services: Services, session: Session, line: Line) -> None:
     if len(contents) < len(wanted) or any(len(data) > wire.MAX_SMALL for data in contents):
         raise errors.ProtocolError(f"WRITE is for contents of up to {wire.MAX_SMALL} bytes")
     services.pinning.check_room()
-    services.circle.need()
+    services.raft_cluster.need()
     answers: list[dict[str, Any]] = []
     named: list[tuple[dict[str, Any], Change]] = []
     for (change, _), (cid, kept) in zip(wanted, _keep(services, contents), strict=True):
@@ -44,7 +44,7 @@ def write(services: Services, session: Session, line: Line) -> None:
         except errors.P2pfsError as error:
             answer = {"error": [error.token, str(error)]}
         answers.append(answer)
-    outcomes = services.desk.change_all([change for _, change in named]) if named else []
+    outcomes = services.proposer.change_all([change for _, change in named]) if named else []
     for (answer, _), outcome in zip(named, outcomes, strict=True):
         try:
             check_quota(outcome)
@@ -61,7 +61,7 @@ def _keep(services: Services, contents: list[memoryview]) -> list[tuple[CID, Cop
     while True:
         copies, members = config.cluster.replicas, cluster.order(0)
         quorum = min(copies, cluster.quorum(config.cluster.write_quorum))
-        kept = services.placer.put_small(blocks, cluster.limited(copies), quorum)
+        kept = services.replicator.put_small(blocks, cluster.limited(copies), quorum)
         if cluster.order(0) == members:  # else others own them by now, and who was alone is so no more
             return [(cid, it) for (cid, _), it in zip(blocks, kept, strict=True)]
 
@@ -86,7 +86,7 @@ def objects(services: Services, session: Session, line: Line) -> None:
         raise errors.ProtocolError("OBJECTS is asked for bucket, key, and whether its content is wanted") from None
     if len(places) > MAX_OBJECTS:
         raise errors.TooBig(f"{len(places)} objects were asked for, at most {MAX_OBJECTS} at once")
-    services.desk.refresh()
+    services.proposer.refresh()
     there = services.keeping.read(lambda reader: reader.rows_at(place for place, _ in places))
     rows = [there.get(place) for place, _ in places]
     cids: list[CID | None] = []

@@ -208,7 +208,7 @@ def refresh_gauges(services: Services) -> None:
     metrics.STORED_BLOCKS.set(usage.blocks)
     metrics.STORED_BYTES.set(usage.bytes)
     metrics.DISK_FAILS.set(bool(me.fault))
-    metrics.KEEPERS_LACK.set(bool(services.circle.trouble))
+    metrics.KEEPERS_LACK.set(bool(services.raft_cluster.trouble))
     suspects = {member.id for member in members if member.state == "suspect"}
     metrics.REPLICAS_POSSIBLE.set(
         _possible(services, find_shortage(members, suspects, services.config.cluster.replicas))

@@ -69,11 +69,11 @@ def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
         return min(copies, cluster.quorum(services.config.cluster.write_quorum))
 
     return Ingest(
-        services.local, services.placer, services.own_buffers,
+        services.local, services.replicator, services.own_buffers,
         profile(options.get("chunker", config.storage.chunker), options.get("hash", config.storage.hash)),
         cluster.limited(copies), quorum, options.get("dry_run", False),
         lambda: interval_s(services.config.storage.gc_grace),
-        None if options.get("pinned", True) else services.placer.of_buckets,
+        None if options.get("pinned", True) else services.replicator.of_buckets,
     )
 
 

@@ -28,9 +28,9 @@ CHANGE_BYTES = 128 * 1024
 class LedgerReports:
     """A worker. Until it is through, `is_pending` keeps all nodes from collecting garbage."""
 
-    def __init__(self, keeping: RaftNode, desk: Proposer, checks: LedgerChecks) -> None:
+    def __init__(self, keeping: RaftNode, proposer: Proposer, checks: LedgerChecks) -> None:
         self._keeping = keeping
-        self._desk = desk
+        self._proposer = proposer
         self._checks = checks
         self._superseded = ledger_recovery.superseded(keeping.path)
         self._beginnings = keeping.beginnings
@@ -51,7 +51,7 @@ class LedgerReports:
         if (beginnings := keeping.beginnings) != self._beginnings:
             self._superseded = self._checks.run(lambda: ledger_recovery.superseded(keeping.path))
             self._beginnings = beginnings
-        if keeping.is_whole and keeping.keeper.clerk:
+        if keeping.is_whole and keeping.keeper.leader:
             with contextlib.suppress(errors.Unreachable):  # no leader for now
                 while self._superseded:
                     self._keep_conflicts(self._superseded[0])
@@ -60,8 +60,8 @@ class LedgerReports:
 
     def _keep_conflicts(self, path: Path) -> None:
         keeping, beginnings, kept = self._keeping, self._keeping.beginnings, 0
-        self._desk.sync()
-        level, lacks_rows = keeping.level, bool(self._desk.loss)
+        self._proposer.sync()
+        level, lacks_rows = keeping.level, bool(self._proposer.loss)
         with contextlib.closing(self._checks.run(lambda: Superseded(path, level, lacks_rows))) as old:
             rows = old.candidates()
             while batch := self._checks.run(lambda: list(islice(rows, BATCH_ROWS))):
@@ -79,7 +79,7 @@ class LedgerReports:
             self._submit(rows[: len(rows) // 2])
             self._submit(rows[len(rows) // 2 :])
         elif rows:
-            check_quota(self._desk.submit([Change(tuple(rows))])[0])
+            check_quota(self._proposer.submit([Change(tuple(rows))])[0])
 
 
 def _conflicts(reader: LedgerReader, old: Superseded, rows: list[Row]) -> Iterator[tuple[RowKey, str | None]]:

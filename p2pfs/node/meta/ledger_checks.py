@@ -125,7 +125,7 @@ class LedgerChecks:
         """Fetch the ledger anew if it differs from that of most voters, or, without such a majority, the leader's."""
         keeping, keeper, level = self._keeping, self._keeping.keeper, self._keeping.level
         mine = keeping.digest_at(level.seq)
-        if mine is None or not keeper.clerk:
+        if mine is None or not keeper.leader:
             return
         voters = keeper.voters
         answers = self.ask_all(map(member_of, voters), {"seq": level.seq})
@@ -134,7 +134,7 @@ class LedgerChecks:
             and answer.get("voter") == voter and type(digest := answer.get("digest")) is int
         } | ({keeper.id: mine} if keeper.id in voters else {})
         found = list(digests.values())
-        agreed = next((it for it in found if 2 * found.count(it) > len(voters)), digests.get(keeper.clerk, mine))
+        agreed = next((it for it in found if 2 * found.count(it) > len(voters)), digests.get(keeper.leader, mine))
         if agreed != mine and keeper is keeping.keeper:
             log.error("this node's ledger differs from that of the other nodes after change %d", level.seq)
             keeping.refetch()

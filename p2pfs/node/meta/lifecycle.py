@@ -43,11 +43,11 @@ class LifecycleWorker:
     """Looks at each bucket from time to time."""
 
     def __init__(
-        self, keeping: RaftNode, desk: Proposer, grace_s: Callable[[], float], confirmed_ms: Callable[[], int | None]
+        self, keeping: RaftNode, proposer: Proposer, grace_s: Callable[[], float], confirmed_ms: Callable[[], int | None]
     ) -> None:
         """`grace_s`: for so long what was removed is kept."""
         self._keeping = keeping
-        self._desk = desk
+        self._proposer = proposer
         self._grace_s = grace_s
         self._confirmed_ms = confirmed_ms
         self._looked_at = -math.inf
@@ -60,7 +60,7 @@ class LifecycleWorker:
 
     def _tick(self) -> float:
         keeping, now_ms = self._keeping, self._confirmed_ms()
-        is_leader = keeping.keeper.is_clerk
+        is_leader = keeping.keeper.is_leader
         state = (is_leader, None if now_ms is None else now_ms // DAY_MS)
         if state == self._looked_as and time.monotonic() < self._looked_at + LOOK_S:
             return TICK_S
@@ -76,8 +76,8 @@ class LifecycleWorker:
 
     def expire(self) -> int:
         """Remove what is due in all buckets, and the uploads of deleted ones; how many rows went."""
-        self._desk.refresh()
-        gone = orphaned_uploads.remove_all_orphans(self._keeping, self._desk)
+        self._proposer.refresh()
+        gone = orphaned_uploads.remove_all_orphans(self._keeping, self._proposer)
         for bucket in self._rows(BUCKET, ""):
             if (now_ms := self._confirmed_ms()) is None:
                 break
@@ -101,7 +101,7 @@ class LifecycleWorker:
             if days is None or due_ms(value_of(row)["at"], days) <= now_ms:
                 older = functools.partial(self._rows, VERSION, bucket.place.key, row.place.key)
                 changed = removed(bucket, row.place.key, row, older, now_ms)
-                self._desk.change(Change(tuple(changed), ((row.place, row.seq), (bucket.place, bucket.seq))))
+                self._proposer.change(Change(tuple(changed), ((row.place, row.seq), (bucket.place, bucket.seq))))
                 gone += 1
         return gone
 
@@ -137,7 +137,7 @@ class LifecycleWorker:
             yield self._keeping.read(lambda it, key=key: it.row(RowKey(OBJECT, name, key))), older  # type: ignore[misc]
 
     def _drop(self, bucket: Row, row: Row) -> int:
-        self._desk.change(Change(((row.place, None),), ((row.place, row.seq), (bucket.place, bucket.seq))))
+        self._proposer.change(Change(((row.place, None),), ((row.place, row.seq), (bucket.place, bucket.seq))))
         return 1
 
     def _end_uploads(self, bucket: str, rules: list[dict[str, Any]], now_ms: int) -> int:
@@ -149,14 +149,14 @@ class LifecycleWorker:
                 if rule.get("is_enabled") and rule.get("abort_days") and row.place.key.startswith(rule["prefix"])
             ), default=ABORT_DAYS)
             if due_ms(value_of(row)["at"], days) <= now_ms:
-                self._desk.change(Change(((row.place, None),), ((row.place, row.seq),)))
+                self._proposer.change(Change(((row.place, None),), ((row.place, row.seq),)))
                 gone += 1
             else:
                 alive.add(f"{row.place.version:014x}")
         old_ms = now_ms - DAY_MS  # of an upload that was begun since we looked, the parts are younger
         for row in self._rows(PART, bucket):
             if row.place.key not in alive and value_of(row)["at"] < old_ms:
-                self._desk.change(Change(((row.place, None),), ((row.place, row.seq),)))
+                self._proposer.change(Change(((row.place, None),), ((row.place, row.seq),)))
                 gone += 1
         return gone
 

@@ -21,19 +21,19 @@ _FIRST = -(2**63)
 class Objects:
     """Reads are as new as anybody's. Raises Unready where this node cannot know how new that is."""
 
-    def __init__(self, keeping: RaftNode, desk: Proposer, stamp_ms: Callable[[], int]) -> None:
+    def __init__(self, keeping: RaftNode, proposer: Proposer, stamp_ms: Callable[[], int]) -> None:
         """`stamp_ms`: the time to write into rows."""
         self._keeping = keeping
-        self._desk = desk
+        self._proposer = proposer
         self._stamp_ms = stamp_ms
 
     def has_bucket(self, name: str) -> bool:
         """Is there such a bucket, as far as this node has heard? After a loss of metadata there may be."""
-        return bool(self._desk.loss) or self._row(RowKey(BUCKET, "", name)) is not None
+        return bool(self._proposer.loss) or self._row(RowKey(BUCKET, "", name)) is not None
 
     def bucket(self, name: str) -> Row:
         """Raises NotFound."""
-        self._desk.refresh()
+        self._proposer.refresh()
         found = self._row(RowKey(BUCKET, "", name))
         if found is None:
             raise errors.NotFound(f"there is no bucket {name[:63]!r}")
@@ -46,7 +46,7 @@ class Objects:
 
     def buckets(self) -> Iterator[dict[str, Any]]:
         """All of them by name, with how much is in each, older versions among it."""
-        self._desk.refresh()
+        self._proposer.refresh()
         for row in self._after(RowKey(BUCKET)):
             name = row.place.key
             kinds = [self._keeping.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
@@ -95,6 +95,6 @@ class Objects:
         for _ in range(ATTEMPTS):
             bucket, newest = self.bucket(name), self._row(RowKey(OBJECT, name, key))
             seen = ((bucket.place, THERE), (RowKey(OBJECT, name, key), ABSENT if newest is None else newest.seq))
-            if not isinstance(self._desk.change(Change(tuple(decide(bucket, newest, older)), seen)), RowKey):
+            if not isinstance(self._proposer.change(Change(tuple(decide(bucket, newest, older)), seen)), RowKey):
                 return
         raise errors.Refused(f"others write {buckets.SCHEME}{name}/{key[:200]} all the time; try again")

@@ -26,7 +26,7 @@ from p2pfs.store.meta.raft_log import command
 
 T = TypeVar("T")
 
-CLERK_S = 15.0
+LEADER_S = 15.0
 """Until somebody answers who is the clerk: longer than it takes to elect one, on a busy machine, too."""
 NO_MAJORITY_S = 6.0
 """The same while it is known why there can be none: a client should hear that before its own timeout."""
@@ -86,7 +86,7 @@ class Proposer:
 
     def submit(self, changes: list[Change]) -> list[Outcome]:
         """As `change_all`, for repairs: it also works while buckets are closed after a loss of metadata."""
-        return self._changes.ask(changes, CLERK_S + COMMIT_S)
+        return self._changes.ask(changes, LEADER_S + COMMIT_S)
 
     def refresh(self) -> None:
         """Go on when this node's copy has all that was acknowledged before the call. Raises Unready."""
@@ -97,7 +97,7 @@ class Proposer:
         """As `refresh`, for repairs."""
         if not self._keeping.keeper.voters and not self._find():
             return
-        seq = self._questions.ask(None, CLERK_S + COMMIT_S)
+        seq = self._questions.ask(None, LEADER_S + COMMIT_S)
         if not self._keeping.wait_for(seq, FRESH_S):
             raise errors.Unready("this node's copy of the ledger lags behind; try again, or ask another node")
 
@@ -156,7 +156,7 @@ class Proposer:
         def is_wanted() -> bool:
             if time.monotonic() > begin + SILENT_S:
                 self.leader_is_silent.set()
-            return member_of(self._keeping.keeper.clerk) == leader.member.id or may_answer()
+            return member_of(self._keeping.keeper.leader) == leader.member.id or may_answer()
 
         try:
             return call_while(self._keeping.group, is_wanted, lambda: leader.call("ledger", ask))
@@ -174,15 +174,15 @@ class Proposer:
             keeper = self._keeping.keeper
             why = "an election is under way" if keeper.voters else "there is no ledger yet"
             try:
-                if keeper.is_clerk:
+                if keeper.is_leader:
                     return here()
-                if keeper.clerk:
-                    return there(self._keeping.cluster.peer(member_of(keeper.clerk)))
+                if keeper.leader:
+                    return there(self._keeping.cluster.peer(member_of(keeper.leader)))
             except (again, errors.NotFound) as error:
                 why = str(error)
             now, trouble = time.monotonic(), self._trouble()
             hopeful_at = hopeful_at if trouble else now
-            if now > min(begin + CLERK_S, hopeful_at + NO_MAJORITY_S):
+            if now > min(begin + LEADER_S, hopeful_at + NO_MAJORITY_S):
                 raise errors.Unready(trouble or f"no Raft leader answers: {why}")
             self.leader_is_silent.set()
             green.sleep(PAUSE_S)

@@ -45,7 +45,7 @@ class RaftCluster:
         """The operator lets this node lead although it has lost the ledger together with the list of voters."""
         self._keeping = keeping
         self._out_after_s = out_after_s
-        self._founding = Bootstrap(keeping.cluster.id)
+        self._bootstrap = Bootstrap(keeping.cluster.id)
         self._lock = green.Semaphore(1)
         self._wake = green.Event()
         self._copies: dict[str, str] = {}
@@ -93,9 +93,9 @@ class RaftCluster:
     def _teacher(self) -> Peer | None:
         """The clerk if there is one, for it is the first to know; else anybody."""
         peers = {peer.member.id: peer for peer in self._keeping.cluster.live_peers()}
-        clerk = member_of(self._keeping.lags or self._keeping.keeper.clerk or self._last.leader)
-        if clerk in peers:
-            return peers[clerk]
+        leader = member_of(self._keeping.lags or self._keeping.keeper.leader or self._last.leader)
+        if leader in peers:
+            return peers[leader]
         return random.choice(list(peers.values())) if peers else None
 
     def learn_from(self, peer: Peer, waits: bool = False) -> None:
@@ -107,9 +107,9 @@ class RaftCluster:
             "after": level.has, "term": level.term, "keeper": keeping.id, "is_from_nothing": is_from_nothing,
             "waits": waits, "level": level._replace(terms=()) if waits or keeper.is_partial else level,
         })
-        leader, earliest = keeper.clerk, math.inf if level.patched else time.monotonic() + ANSWER_S
+        leader, earliest = keeper.leader, math.inf if level.patched else time.monotonic() + ANSWER_S
         news = parse_news(call_while(
-            keeping.group, lambda: time.monotonic() < earliest or (keeper.clerk == leader and not keeper.is_halted),
+            keeping.group, lambda: time.monotonic() < earliest or (keeper.leader == leader and not keeper.is_halted),
             lambda: peer.call(_LEARNED, lambda it: it.request("LEARN", body=request, first_byte_s=2 * NEWS_WAIT_S)),
         ))
         if keeper is not keeping.keeper:
@@ -124,8 +124,8 @@ class RaftCluster:
         """What another node says; a voter goes by what the leader itself tells it."""
         keeper = self._keeping.keeper
         is_told = keeper.id in keeper.voters and not keeper.level.patched
-        if not (is_told or keeper.is_clerk or keeper.is_halted):
-            keeper.clerk = "" if member_of(leader) == self._keeping.cluster.id else leader
+        if not (is_told or keeper.is_leader or keeper.is_halted):
+            keeper.leader = "" if member_of(leader) == self._keeping.cluster.id else leader
 
     def teach(self, member: str, request: dict[str, Any]) -> bytes:
         """The answer to LEARN."""
@@ -155,11 +155,11 @@ class RaftCluster:
         self._copies_changed.clear()
         self._note_voters()
         self._note_losses()
-        if keeping.keeper.is_clerk:
+        if keeping.keeper.is_leader:
             voters = next_voters(keeping.keeper.voters, self._candidates(), self._out_after_s)
             if voters != keeping.keeper.voters:
                 keeping.note(keeping.keeper.seat(now_s(), voters))
-        is_settled = len(keeping.keeper.voters) > 2 and keeping.keeper.clerk and not keeping.keeper.lost
+        is_settled = len(keeping.keeper.voters) > 2 and keeping.keeper.leader and not keeping.keeper.lost
         self._copies_changed.wait(LOOK_S if is_settled else 1.0)
         return 0.0
 
@@ -220,8 +220,8 @@ class RaftCluster:
     def trouble(self) -> str:
         """Why nobody can change or read what is in buckets, as far as this node knows; empty: nothing is wrong."""
         keeper, cluster = self._keeping.keeper, self._keeping.cluster
-        clerk = cluster.membership.get(member_of(keeper.clerk))
-        if not keeper.voters or (clerk is not None and clerk.is_reachable):
+        leader = cluster.membership.get(member_of(keeper.leader))
+        if not keeper.voters or (leader is not None and leader.is_reachable):
             return ""
         if keeper.is_stuck:
             away = self._away()
@@ -273,17 +273,17 @@ class RaftCluster:
             if self._keeping.keeper.voters:
                 return
             cluster = self._keeping.cluster
-            if not self._founding.begin(now_s(), (it.id for it in cluster.members())):
+            if not self._bootstrap.begin(now_s(), (it.id for it in cluster.members())):
                 raise errors.Unready("another node begins the ledger just now; try again in a moment")
             try:
-                while to_ask := self._founding.to_ask:
+                while to_ask := self._bootstrap.to_ask:
                     for id in sorted(to_ask):
                         if self._ask(id):
                             return
                 self._keeping.begin(founded(self._keeping.id))
                 log.info("this node begins the ledger, for buckets and what is in them")
             finally:
-                self._founding.end()
+                self._bootstrap.end()
 
     def _ask(self, id: str) -> bool:
         """Have a member promise to begin none. True: there is a ledger already, and this node has begun to learn it."""
@@ -302,13 +302,13 @@ class RaftCluster:
             return True
         if not reply.is_promised:
             raise errors.Unready("another node begins the ledger just now; try again in a moment")
-        self._founding.answered(id, reply)
+        self._bootstrap.answered(id, reply)
         return False
 
     def promise(self, founder: str) -> bytes:
         """The answer to FOUND."""
         members = [it.id for it in self._keeping.cluster.members()]
-        reply = self._founding.be_asked(now_s(), founder, self._keeping.keeper.voters, members)
+        reply = self._bootstrap.be_asked(now_s(), founder, self._keeping.keeper.voters, members)
         self._wake.set()
         return wire.dump_json(reply._asdict())
 

@@ -393,7 +393,7 @@ class RaftNode:
         if self.level.seq == after:
             self.wait_for(after + 1, wait_s)
         keeper = self.keeper
-        if not keeper.is_clerk:  # a leader that was elected with a partial table needs followers for its first entry
+        if not keeper.is_leader:  # a leader that was elected with a partial table needs followers for its first entry
             self.check_whole(self.beginnings)
         recent = None if needs_page or is_from_nothing else keeper.recent(after)
         page, rows = (None, []) if recent else self.read_any(lambda reader: reader.news(after, is_from_nothing))
@@ -401,7 +401,7 @@ class RaftNode:
         if page is not None and page.of.patched:
             raise errors.Unready(f"{self.name} has begun to fetch the ledger itself")
         digest = self.digest_at(page.of.seq) if page else None
-        return RaftEvent(recent, page, rows, keeper.clerk, self.id, keeper.term if keeper.is_clerk else 0, digest)
+        return RaftEvent(recent, page, rows, keeper.leader, self.id, keeper.term if keeper.is_leader else 0, digest)
 
     def learn(self, news: RaftEvent) -> None:
         """Take what another node's `news` gave."""

@@ -16,14 +16,14 @@ from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.peer import Peer
 from p2pfs.node.meta.conflict_reports import LedgerReports
 from p2pfs.node.meta.ledger_checks import ASK_S, LedgerChecks, ask_raft
-from p2pfs.node.meta.proposer import CLERK_S, FRESH_S, Proposer, check_quota, loss_text
+from p2pfs.node.meta.proposer import FRESH_S, LEADER_S, Proposer, check_quota, loss_text
 from p2pfs.node.meta.raft_cluster import RaftCluster
 from p2pfs.node.meta.raft_node import RaftNode, now_s
 from p2pfs.node.meta.raft_transport import member_of
 
 LOCATE_S = 0.3
 TRANSFER_S = 8.0
-SYNC_S = CLERK_S + FRESH_S + ASK_S
+SYNC_S = LEADER_S + FRESH_S + ASK_S
 POLL_S = 0.05
 
 
@@ -33,14 +33,14 @@ class ReplicatedLedger:
     def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float) -> None:
         self._cluster = cluster
         self.keeping = RaftNode(data_dir / "ledger.sqlite", cluster)
-        self.circle = RaftCluster(self.keeping, out_after_s)
-        self.desk = Proposer(self.keeping, self.circle.find, self._why_no_leader)
+        self.raft_cluster = RaftCluster(self.keeping, out_after_s)
+        self.proposer = Proposer(self.keeping, self.raft_cluster.find, self._why_no_leader)
         self.checks = LedgerChecks(self.keeping)
-        self._reports = LedgerReports(self.keeping, self.desk, self.checks)
+        self._reports = LedgerReports(self.keeping, self.proposer, self.checks)
 
     def start(self) -> None:
         """Join the Raft group."""
-        for part in (self.keeping, self.circle, self.checks, self._reports):
+        for part in (self.keeping, self.raft_cluster, self.checks, self._reports):
             part.start()
         self.keeping.group.loop("locate", self._locate_leader)
 
@@ -54,12 +54,12 @@ class ReplicatedLedger:
 
     def _locate_leader(self) -> float:
         """A node that does not vote has no election timeout, and a frozen leader sends it no error."""
-        self.desk.leader_is_silent.wait()
-        self.desk.leader_is_silent.clear()
+        self.proposer.leader_is_silent.wait()
+        self.proposer.leader_is_silent.clear()
         if self.keeping.id not in (voters := self.keeping.keeper.voters):
             for answer in self.checks.ask_all(map(member_of, voters), {}, LOCATE_S).values():
                 if answer.get("level") is not None:
-                    self.circle.note_leader(str(answer.get("voter")))
+                    self.raft_cluster.note_leader(str(answer.get("voter")))
         return POLL_S
 
     # --- what operators see --------------------------------------------------------------------------
@@ -69,7 +69,7 @@ class ReplicatedLedger:
         keeping, keeper = self.keeping, self.keeping.keeper
         can_vote = keeping.id in keeper.voters and keeping.is_whole and not keeping.write_error
         voters, term = tuple(map(member_of, keeper.voters)), max(keeper.term, keeper.level.term)
-        return RaftStatus(member_of(keeper.clerk), voters, term, keeping.whole_up_to, can_vote)
+        return RaftStatus(member_of(keeper.leader), voters, term, keeping.whole_up_to, can_vote)
 
     def problems(self) -> list[Problem]:
         """Does not block."""
@@ -77,11 +77,11 @@ class ReplicatedLedger:
 
     def _problems(self) -> Iterator[Problem]:
         keeping, keeper, name = self.keeping, self.keeping.keeper, self.keeping.name
-        if trouble := self.desk.loss or self._why_no_leader():
+        if trouble := self.proposer.loss or self._why_no_leader():
             yield Problem("at-risk", trouble)
         elif not keeping.is_whole or self._reports.is_pending:
             yield Problem("degraded", f"{name} is rebuilding its copy of the ledger; garbage collection waits for it")
-        elif not keeper.clerk:
+        elif not keeper.leader:
             yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election")
         elif keeping.id not in keeper.voters and self._cluster.id in map(member_of, keeper.voters):
             yield Problem("degraded", f"{name} was restored or repaired, and does not vote until it has caught up")
@@ -98,9 +98,9 @@ class ReplicatedLedger:
             yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.copy_error}")
 
     def _why_no_leader(self) -> str:
-        if self.circle.is_all_lost and self.keeping.keeper.is_partial and not self.keeping.keeper.clerk:
-            return self.circle.trouble or loss_text([self.keeping.name])
-        return self.circle.trouble
+        if self.raft_cluster.is_all_lost and self.keeping.keeper.is_partial and not self.keeping.keeper.leader:
+            return self.raft_cluster.trouble or loss_text([self.keeping.name])
+        return self.raft_cluster.trouble
 
     # --- other members -------------------------------------------------------------------------------
 
@@ -113,10 +113,10 @@ class ReplicatedLedger:
             keeping.wait_for(seq, ASK_S / 2)
             answer["digest"] = keeping.digest_at(seq)
         if request.get("sync"):
-            self.desk.sync()
+            self.proposer.sync()
         keeper = keeping.keeper
         return answer | {
-            "voter": keeping.id, "leader": keeper.clerk, "is_pending": self._reports.is_pending,
+            "voter": keeping.id, "leader": keeper.leader, "is_pending": self._reports.is_pending,
             "level": None if keeper.reading(now_s()) is None else keeper.level,
         }
 
@@ -129,13 +129,13 @@ class ReplicatedLedger:
 
     def check_collectable(self) -> None:
         """Raises P2pfsError unless this node's table has everything that any member's ledger refers to."""
-        if trouble := self.desk.loss or self._why_no_leader():
+        if trouble := self.proposer.loss or self._why_no_leader():
             raise errors.Unready(trouble)
-        self.desk.refresh()
+        self.proposer.refresh()
         if self.keeping.keeper.voters:
             if pending := self._pending_members():
                 raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
-            self.desk.refresh()  # for what they have just reported
+            self.proposer.refresh()  # for what they have just reported
 
     # --- what operators do ---------------------------------------------------------------------------
 
@@ -147,15 +147,15 @@ class ReplicatedLedger:
 
     def prepare_import(self) -> None:
         """Make sure that there is a ledger to import into, even if the previous one was lost."""
-        self.circle.need()
+        self.raft_cluster.need()
         keeping = self.keeping
-        if keeping.level.patched and not keeping.keeper.clerk:
+        if keeping.level.patched and not keeping.keeper.leader:
             keeping.make_partial()
-        self.circle.may_start_over = True
+        self.raft_cluster.may_start_over = True
         try:
-            self.desk.sync()
+            self.proposer.sync()
         finally:
-            self.circle.may_start_over = False
+            self.raft_cluster.may_start_over = False
 
     def accept_loss(self) -> bool:
         """Open the buckets with the rows that there are, and let garbage collection go on. False: nothing was lost."""
@@ -167,11 +167,11 @@ class ReplicatedLedger:
             if time.monotonic() > end:
                 raise errors.Unready(f"{', '.join(pending)} may have more of the ledger: start or `forget` it first")
             green.sleep(LOCATE_S)
-        self.desk.sync()
+        self.proposer.sync()
         incidents = self.keeping.ledger.alerts.incidents
         if incidents:
-            check_quota(self.desk.submit([Change(tuple((row.place, None) for row in incidents))])[0])
-            self.desk.sync()
+            check_quota(self.proposer.submit([Change(tuple((row.place, None) for row in incidents))])[0])
+            self.proposer.sync()
         return bool(incidents)
 
     def transfer_leadership(self, member: str = "") -> str:
@@ -185,11 +185,11 @@ class ReplicatedLedger:
             except errors.UnknownVerb:
                 raise errors.Refused(f"the leader, {leader.member.name}, runs an older version: restart it") from None
 
-        return self.desk.with_leader(lambda: self._transfer(member), ask)
+        return self.proposer.with_leader(lambda: self._transfer(member), ask)
 
     def _transfer(self, member: str) -> str:
         keeping, keeper = self.keeping, self.keeping.keeper
-        self.desk.newest()  # raises unless this node leads
+        self.proposer.newest()  # raises unless this node leads
         if member == self._cluster.id:
             return member
         voters = keeper.responsive_voters(now_s())
@@ -199,7 +199,7 @@ class ReplicatedLedger:
             raise errors.Refused(f"only another voter that answers can become the leader; these are: {names}")
         keeping.note(keeper.transfer(now_s(), target))
         end = time.monotonic() + TRANSFER_S
-        while keeper.clerk != target:
+        while keeper.leader != target:
             if time.monotonic() > end:
                 raise errors.Refused(f"{self._cluster.name_of(member_of(target))} did not take over; try again")
             green.sleep(POLL_S)

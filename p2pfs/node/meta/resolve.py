@@ -38,12 +38,12 @@ class Resolver:
     """What REFs mean by now, whatever node it was that heard of them first."""
 
     def __init__(
-        self, pinning: ReplicatedCatalog, fetcher: Fetcher, levelling: AntiEntropy, objects: Objects, grace_s: float
+        self, pinning: ReplicatedCatalog, fetcher: Fetcher, anti_entropy: AntiEntropy, objects: Objects, grace_s: float
     ) -> None:
         """`grace_s`: for so long `restore` can bring back what was removed."""
         self._pinning = pinning
         self._fetcher = fetcher
-        self._levelling = levelling
+        self._anti_entropy = anti_entropy
         self._objects = objects
         self._grace_s = grace_s
 
@@ -66,7 +66,7 @@ class Resolver:
         found = self._perhaps_object(ref)
         if found is not None:
             return _found(ref, found)
-        self._levelling.catch_up()
+        self._anti_entropy.catch_up()
         try:
             return resolve(ref, self._pinning, self._fetcher, self._grace_s)
         except errors.NotFound:
@@ -84,7 +84,7 @@ class Resolver:
             raise error
         with contextlib.suppress(errors.NotFound):
             return resolve(ref, self._pinning, self._fetcher, self._grace_s)
-        self._levelling.catch_up()
+        self._anti_entropy.catch_up()
         try:
             return resolve(ref, self._pinning, self._fetcher, self._grace_s)
         except errors.NotFound:

@@ -52,25 +52,25 @@ class Audit:
     """The worker. All passes are made in one greenlet, one after the other; long steps are native jobs."""
 
     def __init__(
-        self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, placer: Replicator, levelling: AntiEntropy,
+        self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, replicator: Replicator, anti_entropy: AntiEntropy,
         contents: GcRoots, config: Callable[[], Config],
     ) -> None:
         self._local = local
         self._cluster = cluster
         self._fetcher = fetcher
-        self._levelling = levelling
+        self._anti_entropy = anti_entropy
         self._contents = contents
-        self._pinning = levelling.pinning
+        self._pinning = anti_entropy.pinning
         self._config = config
         self._buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
         self.repair = Repair(
-            local, fetcher, placer, self._buffers, lambda: config().repair.rate,
+            local, fetcher, replicator, self._buffers, lambda: config().repair.rate,
             lambda live: cluster.limited(live.copies), lambda id: not cluster.member(id).drains,
         )
         temp = config().node.data_dir / TEMP
-        self._wanting = LiveSet(local, fetcher, contents, self._buffers, temp, lambda: config().cluster.replicas)
+        self._live_set = LiveSet(local, fetcher, contents, self._buffers, temp, lambda: config().cluster.replicas)
         self._standing = DiskDiff(local, cluster, self.repair.backlog)
-        self._collection = GarbageCollector(local, cluster, levelling, contents.refresh)
+        self._collection = GarbageCollector(local, cluster, anti_entropy, contents.refresh)
         self._group = green.Group("audit")
         self._losses = Losses(local, fetcher, contents, self._buffers)
         self.report = AuditReport()
@@ -101,7 +101,7 @@ class Audit:
         self._losses.stop()
         for request in self._requests:
             request.fail(errors.Interrupted("the node is stopping"))
-        self._wanting.close()
+        self._live_set.close()
 
     # --- what calls for work -------------------------------------------------------------------------
 
@@ -131,7 +131,7 @@ class Audit:
     def pins_changed(self, pins: list[Pin]) -> None:
         """The catalog has these new records."""
         now = time.monotonic()
-        are_noted = self._wanting.note(pins)
+        are_noted = self._live_set.note(pins)
         if any(pin.removed for pin in pins):
             self._agenda.pins_went(now)
         if not all(pin.removed for pin in pins):
@@ -187,7 +187,7 @@ class Audit:
     @property
     def scarce_pins(self) -> int:
         """Pins that want fewer copies than the cluster's setting."""
-        return self._wanting.scarce.count
+        return self._live_set.scarce.count
 
     @property
     def lost_pins(self) -> list[LostPin]:
@@ -257,7 +257,7 @@ class Audit:
     def _do(self, work: AuditWork, is_dry: bool) -> AuditReport:
         """One pass, and what follows from it for the next ones."""
         begin, report = time.monotonic(), AuditReport()
-        if self._wanting.inventory is None:
+        if self._live_set.inventory is None:
             work = AuditWork.WALK
         self._agenda.begin(work, begin)
         try:
@@ -266,7 +266,7 @@ class Audit:
                     self._agenda.fail(work)
                     return report
             elif work is AuditWork.SETTLE:
-                self._compare(self._standing.unsettled, report, self._new_haul())
+                self._compare(self._standing.unsettled, report, self._new_gc_result())
             else:
                 self._look_at_all(work is AuditWork.WALK, is_dry, report)
         except BaseException:
@@ -281,32 +281,32 @@ class Audit:
         if is_walk:
             self.report = report
             self._walk(report)
-        haul = self._new_haul()
-        self._compare(range(PARTS), report, haul)
+        gc_result = self._new_gc_result()
+        self._compare(range(PARTS), report, gc_result)
         if is_walk:
-            self._collect(haul, report, is_dry)
+            self._collect(gc_result, report, is_dry)
         self._publish()
 
     def _walk(self, report: AuditReport) -> None:
         self._enter("walk", self._contents.count)
         since_ms = self._collection.begin_walk(self._config().storage.gc_grace)
-        self._wanting.walk(since_ms, report, self._progress)
+        self._live_set.walk(since_ms, report, self._progress)
 
-    def _compare(self, parts: Sequence[int], report: AuditReport, haul: GcResult) -> None:
-        assert self._wanting.inventory is not None
+    def _compare(self, parts: Sequence[int], report: AuditReport, gc_result: GcResult) -> None:
+        assert self._live_set.inventory is not None
         self._enter("compare", len(parts))
-        self._standing.compare(self._wanting.inventory, parts, report, haul, self._progress)
+        self._standing.compare(self._live_set.inventory, parts, report, gc_result, self._progress)
         self.repair.wake()
         self._losses.note(self._standing.lost)
 
     def _look_for_only_copies(self) -> AuditReport:
-        if self._wanting.inventory is None or not self._look_at_recent():
+        if self._live_set.inventory is None or not self._look_at_recent():
             self._do(AuditWork.WALK, is_dry=True)
-        assert self._wanting.inventory is not None
+        assert self._live_set.inventory is not None
         report = AuditReport(unreadable=self.report.unreadable)
         sought: dict[Multihash, Live] = {}
         self._enter("ask", PARTS)
-        for lives in self._standing.only_here(self._wanting.inventory, self._progress):
+        for lives in self._standing.only_here(self._live_set.inventory, self._progress):
             report.only_here = report.only_here.plus(len(lives), sum(live.size for live in lives))
             if len(sought) < SOUGHT:
                 sought.update((live.block, live) for live in lives)
@@ -317,7 +317,7 @@ class Audit:
 
     def _look_at_recent(self) -> bool:
         """Pins that came since the last walk: only what they want is looked at. False: it takes a walk."""
-        is_known = self._wanting.enter_recent(self._count_news)
+        is_known = self._live_set.enter_recent(self._count_news)
         self.repair.wake()
         return is_known
 
@@ -339,30 +339,30 @@ class Audit:
 
     # --- collecting ----------------------------------------------------------------------------------
 
-    def _new_haul(self) -> GcResult:
-        return self._collection.haul(self._config().storage.gc_grace)
+    def _new_gc_result(self) -> GcResult:
+        return self._collection.gc_result(self._config().storage.gc_grace)
 
-    def _collect(self, haul: GcResult, report: AuditReport, is_dry: bool) -> None:
+    def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Drop what is old enough, unless there is a reason not to."""
-        assert self._wanting.inventory is not None
-        self._enter("collect", len(haul.rows))
-        report.held_up = self._obstacle(haul, report)
-        waiting = [haul.young, haul.left]
+        assert self._live_set.inventory is not None
+        self._enter("collect", len(gc_result.rows))
+        report.held_up = self._obstacle(gc_result, report)
+        waiting = [gc_result.young, gc_result.left]
         if report.held_up:
-            waiting.append(Amount(len(haul.rows), sum(seen.size for _, seen in haul.rows)))
+            waiting.append(Amount(len(gc_result.rows), sum(seen.size for _, seen in gc_result.rows)))
         else:
-            report.collected = self._collection.drop(haul.rows, self._wanting.inventory, is_dry)
-            report.is_cut = haul.left.blocks > 0
+            report.collected = self._collection.drop(gc_result.rows, self._live_set.inventory, is_dry)
+            report.is_cut = gc_result.left.blocks > 0
             if report.collected.blocks and not is_dry:
                 self.room_made()
         for amount in waiting:
             report.waiting = report.waiting.plus(amount.blocks, amount.bytes)
         if not report.held_up and not is_dry:
-            self._levelling.purge(self._config().cluster.tombstone_life)
+            self._anti_entropy.purge(self._config().cluster.tombstone_life)
         if report.is_cut and not is_dry:
             self._agenda.want(AuditWork.WALK, time.monotonic())
 
-    def _obstacle(self, haul: GcResult, report: AuditReport) -> str:
+    def _obstacle(self, gc_result: GcResult, report: AuditReport) -> str:
         """Why nothing may be collected. When it may, all catalogs were compared, and what came is in the inventory."""
         if report.unreadable:
             return (
@@ -370,17 +370,17 @@ class Audit:
                 "is not known; bring back who has them, or remove their pins"
             )
         # It costs more than the walk: where nothing would be collected, once after a start is enough.
-        if (haul.rows or not self.is_done_once) and not self._wanting.saw_all():
+        if (gc_result.rows or not self.is_done_once) and not self._live_set.saw_all():
             self._agenda.fail(AuditWork.WALK)
             return "the catalog was damaged, and is begun anew from its journal: its pins are walked again in a moment"
         # Again after they were met: somebody may have gone away meanwhile.
         collection = self._collection
         if obstacle := collection.obstacle() or collection.meet_all() or collection.obstacle():
             return obstacle
-        if haul.rows and not self._wanting.saw_all_rows():
+        if gc_result.rows and not self._live_set.saw_all_rows():
             self._agenda.fail(AuditWork.WALK)
             return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
-        if not self._wanting.enter_recent(self._count_news):
+        if not self._live_set.enter_recent(self._count_news):
             self._agenda.fail(AuditWork.RECENT)
             return "pins that just came could not be walked yet"
         return ""

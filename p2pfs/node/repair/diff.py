@@ -87,7 +87,7 @@ class DiskDiff:
         return functools.cache(lambda shard: Stand(cluster.id, cluster.order(shard), reachable, possible, members))
 
     def compare(
-        self, inventory: Inventory, parts: Sequence[int], report: AuditReport, haul: GcResult, progress: Callable[[int], None]
+        self, inventory: Inventory, parts: Sequence[int], report: AuditReport, gc_result: GcResult, progress: Callable[[int], None]
     ) -> None:
         """Each of these parts in turn; what no pin wants goes to the haul. `progress` gets the number of parts done."""
         gathered: dict[int, Comparison] = {}
@@ -99,7 +99,7 @@ class DiskDiff:
             kept = _amount(it.size for it in found.kept)
             report.waiting = report.waiting.plus(kept.blocks, kept.bytes)
             self._backlog.replace(part, self._to_fetch(found))
-            haul.add(found.unwanted)
+            gc_result.add(found.unwanted)
             # Without the rest: after a large `rm` nothing is asked for a long time, and all of it would be in memory.
             gathered[part] = found._replace(missing=[], unwanted=[], kept=[])
             size += sum(len(alike.lives) for alike in found.counted) + len(found.surplus)

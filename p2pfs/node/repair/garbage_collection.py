@@ -64,14 +64,14 @@ class GarbageCollector:
     """What looks for reasons against collecting, and drops what a pass found unwanted."""
 
     def __init__(
-        self, local: LocalStore, cluster: Cluster, levelling: AntiEntropy, refresh: Callable[[], None] = lambda: None
+        self, local: LocalStore, cluster: Cluster, anti_entropy: AntiEntropy, refresh: Callable[[], None] = lambda: None
     ) -> None:
         """`refresh` gets what is new in the ledger."""
         self._refresh = refresh
         self._local = local
         self._cluster = cluster
-        self._levelling = levelling
-        self._pinning = levelling.pinning
+        self._anti_entropy = anti_entropy
+        self._pinning = anti_entropy.pinning
         self._past_ms = 0
         """No block is kept any more for what was removed before."""
         self._unconfirmed = ""
@@ -89,7 +89,7 @@ class GarbageCollector:
             confirmed_ns, self._unconfirmed = age_clock.now_ns(), str(error)
         return min(age_clock.now_ns(), confirmed_ns) - int(grace_s * 1e9)
 
-    def haul(self, grace_s: float) -> GcResult:
+    def gc_result(self, grace_s: float) -> GcResult:
         """For what a pass finds."""
         oldest_ns = self._cutoff_ns(grace_s)
         self._past_ms = max(0, oldest_ns // 1_000_000)
@@ -117,7 +117,7 @@ class GarbageCollector:
 
     def meet_all(self) -> str:
         """Compare catalogs and clocks with every member; what speaks against collecting, empty when nothing does."""
-        if missed := self._levelling.compare_all(self._past_ms):
+        if missed := self._anti_entropy.compare_all(self._past_ms):
             reasons = ", ".join(f"{name} ({why})" for name, why in missed.items())
             return f"the catalog could not be compared with {reasons}"
         for peer in self._cluster.live_peers():

@@ -68,7 +68,7 @@ class LiveSet:
         self._is_overrun = False
         """Some pins that came were too many to be noted: only a walk finds what they want."""
         self.inventory: Inventory | None = None
-        self._strata: MarkCache | None = None
+        self._mark_cache: MarkCache | None = None
         self._replicas = replicas
         self.scarce = self._scarce_of_walk = LowReplicaPins(1)  # until the first walk none is
 
@@ -100,13 +100,13 @@ class LiveSet:
         self._scarce_of_walk = LowReplicaPins(self._replicas())
         number = 1 - self._number  # not that of the inventory which is in use until this one is complete
         inventory = self._local.run(Inventory, self._folder / f"inventory-{number}", INVENTORY_BYTES)
-        strata = MarkCache(self._local, self._contents, inventory)
+        mark_cache = MarkCache(self._local, self._contents, inventory)
         with self._buffers.buffer() as view:
             marking = Marker(self._local, self._fetcher, view, inventory.add)
-            self._mark_all(marking, strata, since_ms, count)
+            self._mark_all(marking, mark_cache, since_ms, count)
         report.unreadable = marking.unreadable
         self.close()
-        self.inventory, self._strata, self._number, self.scarce = inventory, strata, number, self._scarce_of_walk
+        self.inventory, self._mark_cache, self._number, self.scarce = inventory, mark_cache, number, self._scarce_of_walk
 
     def saw_all(self) -> bool:
         """Did the walk come by every pin? A damaged catalog hides some; it was begun anew then."""
@@ -121,12 +121,12 @@ class LiveSet:
             return False
         return self._basis == self._contents.basis
 
-    def _mark_all(self, marking: Marker, strata: MarkCache, since_ms: int, count: Callable[[int], None]) -> None:
+    def _mark_all(self, marking: Marker, mark_cache: MarkCache, since_ms: int, count: Callable[[int], None]) -> None:
         for page in self._contents.pinned(PAGE):
             self._scarce_of_walk.note(page)
             marking.mark(page)
             count(len(page))
-        strata.walk(self._strata, marking, count)
+        mark_cache.walk(self._mark_cache, marking, count)
         for page in self._contents.removed(since_ms, PAGE):
             marking.mark(page)
 
@@ -155,7 +155,7 @@ class LiveSet:
         """Let go of the inventory."""
         if self.inventory is not None:
             self._local.run(self.inventory.close)
-            self.inventory = self._strata = None
+            self.inventory = self._mark_cache = None
 
 
 def _enter(inventory: Inventory, fresh: Inventory, buckets: Iterable[int]) -> LiveSetUpdate:

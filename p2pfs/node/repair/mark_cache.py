@@ -16,7 +16,7 @@ from p2pfs.node.repair.mark import PAGE, Marker
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.live_set import Excerpt, Inventory
 
-STRATUM_BLOCKS = 20_000
+SEGMENT_BLOCKS = 20_000
 """About so many are walked again for one row that changed; to remember a stratum takes 4 KiB."""
 
 
@@ -45,20 +45,20 @@ class MarkCache:
         """Enter all that rows want. The inventory of the `last` walk is still open; `count` hears of each few pins."""
         after = 0
         if last is not None and last._basis == self._basis:
-            for stratum in last._known:
-                if (copied := self._copy(stratum, last._inventory)) is not None:
-                    self._read(after, stratum.after, marking, count)
+            for segment in last._known:
+                if (copied := self._copy(segment, last._inventory)) is not None:
+                    self._read(after, segment.after, marking, count)
                     self._known.append(copied)
                     count(copied.pins)
                     after = copied.up_to
         self._read(after, LAST, marking, count)
 
-    def _copy(self, stratum: MarkSegment, source: Inventory) -> MarkSegment | None:
+    def _copy(self, segment: MarkSegment, source: Inventory) -> MarkSegment | None:
         """None: it has to be read."""
-        if self._contents.count_written(stratum.after, stratum.up_to) != stratum.rows:
+        if self._contents.count_written(segment.after, segment.up_to) != segment.rows:
             return None
-        wanted = self._local.run(self._inventory.copy, source, stratum.wanted)
-        return None if wanted is None else stratum._replace(wanted=wanted)
+        wanted = self._local.run(self._inventory.copy, source, segment.wanted)
+        return None if wanted is None else segment._replace(wanted=wanted)
 
     def _read(self, after: int, up_to: int, marking: Marker, count: Callable[[int], None]) -> None:
         while after < up_to:
@@ -75,7 +75,7 @@ class MarkCache:
             rows += page.rows
             pins += len(page.pins)
             blocks += max(page.rows, sum(pin.blocks for pin in page.pins))
-            if blocks >= STRATUM_BLOCKS:
+            if blocks >= SEGMENT_BLOCKS:
                 up_to = page.up_to
                 break
         if rows and up_to <= self._whole_up_to and len(marking.unreadable) == unreadable:

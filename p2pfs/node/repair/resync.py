@@ -34,7 +34,7 @@ class Repair:
     """Works off the backlog at no more than `rate` bytes a second, and a little at once: a burst and AT_ONCE blocks."""
 
     def __init__(
-        self, local: LocalStore, fetcher: Fetcher, placer: Replicator, buffers: BufferPool, rate: Callable[[], int],
+        self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, rate: Callable[[], int],
         wanted: Callable[[Live], int], stays: Callable[[str], bool] = lambda id: True,
     ) -> None:
         """`wanted`: how many copies of a block there should be, with the members there are.
@@ -46,7 +46,7 @@ class Repair:
         self.fetched_bytes = 0
         self._local = local
         self._fetcher = fetcher
-        self._placer = placer
+        self._replicator = replicator
         self._buffers = buffers
         self._rate = rate
         self._wanted = wanted
@@ -174,7 +174,7 @@ class Repair:
         """No room here: see to it that the next ranks have enough copies. True when they do."""
         wanted = self._wanted(live)
         taken = Taken(cid.multihash, False, None, refusal)
-        copies = self._placer.put(cid, data, wanted, 1, lambda *_: None, taken)
+        copies = self._replicator.put(cid, data, wanted, 1, lambda *_: None, taken)
         return len(copies.holders) >= wanted
 
     def _heal(self, block: Multihash) -> None:

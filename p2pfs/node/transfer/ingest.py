@@ -34,7 +34,7 @@ class Ingest(Work):
     """One STORE or IMPORT in progress. Not visible to anybody before its pin is made, which is the caller's job."""
 
     def __init__(
-        self, local: LocalStore, placer: Replicator, buffers: BufferPool, profile: Profile,
+        self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,
         wanted: int, quorum: Callable[[], int], is_dry: bool = False, renew_s: Callable[[], float] = lambda: MAX_S,
         expected: Expectation | None = None,
     ) -> None:
@@ -49,11 +49,11 @@ class Ingest(Work):
         self.new_bytes = 0
         self.fewest_copies = 0
         self.nodes: set[str] = set()
-        self._placer = placer
+        self._replicator = replicator
         self.quorum = quorum()
         self._quorum_now = quorum
         self._is_dry = is_dry
-        self._is_mine: Callable[[bytes], bool] = (lambda _: False) if is_dry else placer.is_mine(wanted)
+        self._is_mine: Callable[[bytes], bool] = (lambda _: False) if is_dry else replicator.is_mine(wanted)
         """Should this node hold a block?"""
         self._group = green.Group("ingest", self.fail)
         self._small = SmallWriteBatcher(self.spawn, self._place_together)
@@ -63,7 +63,7 @@ class Ingest(Work):
         self.left_out: list[dict[str, str]] = []
         """What a client is told of files that are not stored as they should be: the fields of `core.file_selection.LeftOut`."""
         self._expected = expected or Expectation()
-        self._renewal = placer.renewal(wanted, renew_s, self.fail)
+        self._renewal = replicator.renewal(wanted, renew_s, self.fail)
 
     # --- its greenlets -------------------------------------------------------------------------------
 
@@ -123,13 +123,13 @@ class Ingest(Work):
     def copy(self, cid: CID, data: memoryview, taken: Taken | None = None) -> None:
         """As `place`, for a block that is counted already."""
         if self._is_dry:
-            if not self._placer.held([cid], self._renewal.wanted):
+            if not self._replicator.held([cid], self._renewal.wanted):
                 self._count_new(len(data))
             return
         if not cid.is_leaf:
-            copies = self._placer.put_everywhere(cid, data, self.quorum, self._remember, self._expected)
+            copies = self._replicator.put_everywhere(cid, data, self.quorum, self._remember, self._expected)
         else:
-            copies = self._placer.put(
+            copies = self._replicator.put(
                 cid, data, self._renewal.wanted, self.quorum, self._remember, taken, self._expected
             )
         self._renewal.note(cid)
@@ -166,13 +166,13 @@ class Ingest(Work):
         cids = self.local.run(_names, bundle, self.profile.hash_code)
         self.blocks += len(cids)
         if self._is_dry:
-            held = self._placer.held(cids, self._renewal.wanted)
+            held = self._replicator.held(cids, self._renewal.wanted)
             for cid, small in zip(cids, bundle, strict=True):
                 if cid.multihash not in held:
                     self._count_new(len(small.data))
             return cids
         blocks = [(cid, memoryview(small.data)) for cid, small in zip(cids, bundle, strict=True)]
-        outcomes = self._placer.put_small(blocks, self._renewal.wanted, self.quorum, self._remember, self._expected)
+        outcomes = self._replicator.put_small(blocks, self._renewal.wanted, self.quorum, self._remember, self._expected)
         for (cid, data), copies in zip(blocks, outcomes, strict=True):
             if isinstance(copies, errors.P2pfsError):
                 raise copies
@@ -272,7 +272,7 @@ class Ingest(Work):
             return
         # Not ended but awaited: a native job that is cut off would leave a block that nobody remembers.
         self._group.join(TAKE_BACK_WAIT_S)
-        self._placer.take_back(self._written)
+        self._replicator.take_back(self._written)
         self._written.clear()
 
     @contextlib.contextmanager

@@ -64,7 +64,7 @@ class Site:
         storage = SimpleNamespace(chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600.0)
         config = SimpleNamespace(storage=storage, cluster=SimpleNamespace(replicas=2, write_quorum=2))
         self.services = cast(Any, SimpleNamespace(
-            config=config, cluster=self.world.cluster, local=self.world.local, placer=self.world.placer,
+            config=config, cluster=self.world.cluster, local=self.world.local, replicator=self.world.replicator,
             own_buffers=self.world.buffers, fetcher=self.world.fetcher, reader=reader, pinning=self.pinning,
         ))
         layout = BalancedLayout(Profile())
@@ -242,7 +242,7 @@ def store(site: Site, fail: bool = False) -> None:
 def test_no_room_for_the_pin_takes_no_block_back(monkeypatch: pytest.MonkeyPatch) -> None:
     site = Site(room=False)
     taken_back: list[object] = []
-    monkeypatch.setattr(site.world.placer, "take_back", taken_back.append)
+    monkeypatch.setattr(site.world.replicator, "take_back", taken_back.append)
     with pytest.raises(errors.NoSpace, match="catalog"):
         store(site)
     assert not taken_back, "others may have the pin"
@@ -252,7 +252,7 @@ def test_no_room_for_the_pin_takes_no_block_back(monkeypatch: pytest.MonkeyPatch
 
 def test_no_room_for_a_block_still_takes_back(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     taken_back: list[object] = []
-    monkeypatch.setattr(site.world.placer, "take_back", taken_back.append)
+    monkeypatch.setattr(site.world.replicator, "take_back", taken_back.append)
     with pytest.raises(errors.NoSpace):
         store(site, fail=True)
     assert taken_back

@@ -36,7 +36,7 @@ def test_a_store_that_comes_after_the_last_look_does_not_fail_the_drain() -> Non
         services.audit.is_drained, services.audit.surplus = False, Amount(1, 100)
         return True
 
-    services.levelling.is_known_elsewhere = while_others_are_asked
+    services.anti_entropy.is_known_elsewhere = while_others_are_asked
     assert answer_of(services) == {
         "is_draining": True, "is_drained": True, "left_blocks": 0, "left_bytes": 0, "waits_for": "",
     }
@@ -52,7 +52,7 @@ def test_the_wait_ends_when_somebody_else_cancels_the_drain() -> None:
 
 def test_a_node_that_stops_looks_again_when_it_meets_a_store_on_its_way() -> None:
     services = draining()
-    services.levelling.is_known_elsewhere.side_effect = [False, True]
+    services.anti_entropy.is_known_elsewhere.side_effect = [False, True]
     assert admin.await_drained(services, 60)
     services.audit.is_drained = False
     assert not admin.await_drained(services, 0.01)

@@ -219,7 +219,7 @@ class History:
         self.draining: set[str] = set()
         self.struck: dict[str, set[str]] = {id: set() for id in self.ids}
         self.nodes: dict[str, ReplicatedCatalog] = {}
-        self.levelling: dict[str, AntiEntropy] = {}
+        self.anti_entropy: dict[str, AntiEntropy] = {}
         self.services: dict[str, Any] = {}
         self.under_way: list[Wish] = []
         self.stores: list[Wish] = []
@@ -247,11 +247,11 @@ class History:
         node._thread.close()
         node._thread = cast(Any, Inline())
         self.nodes[id] = node
-        self.levelling[id] = AntiEntropy(node, view, folder, 30.0)
+        self.anti_entropy[id] = AntiEntropy(node, view, folder, 30.0)
         self.services[id] = SimpleNamespace(
-            clock=node.clock, pinning=node, levelling=self.levelling[id], cluster=view, config=config,
+            clock=node.clock, pinning=node, anti_entropy=self.anti_entropy[id], cluster=view, config=config,
             fetcher=SimpleNamespace(branch=None),
-            keeping=SimpleNamespace(read=lambda question: None), desk=SimpleNamespace(refresh=lambda: None, loss=""),
+            keeping=SimpleNamespace(read=lambda question: None), proposer=SimpleNamespace(refresh=lambda: None, loss=""),
             ledger=SimpleNamespace(status=RaftStatus),
         )
         self.tend(id)
@@ -263,7 +263,7 @@ class History:
 
     def end(self, id: str, *, is_clean: bool = True) -> None:
         """Stop a node, or kill it."""
-        self.levelling[id].stop()
+        self.anti_entropy[id].stop()
         if not is_clean:
             journal = self.nodes[id].catalog._journal
             assert journal is not None
@@ -415,7 +415,7 @@ class History:
     def compare(self, one: str, other: str) -> None:
         """One compares with the other, if it can."""
         if one != other and self.side[one] == self.side[other]:
-            self.levelling[one]._try_compare(cast(Any, Link(self, one, Member(other, other, ()))))
+            self.anti_entropy[one]._try_compare(cast(Any, Link(self, one, Member(other, other, ()))))
 
     def level(self) -> None:
         """Everybody compares with everybody."""
@@ -430,10 +430,10 @@ class History:
 
     def purge(self, id: str) -> None:
         """What an audit does with old tombstones, when nothing speaks against collecting."""
-        collection = GarbageCollector(cast(Any, None), cast(Any, View(self, id)), self.levelling[id])
+        collection = GarbageCollector(cast(Any, None), cast(Any, View(self, id)), self.anti_entropy[id])
         collection._past_ms = max(0, self.nodes[id].now_ms() - DAY_S * 1000)
         if not (collection.obstacle() or collection.meet_all()):
-            self.levelling[id].purge(LIFE_S)
+            self.anti_entropy[id].purge(LIFE_S)
 
     # --- what must hold ------------------------------------------------------------------------------
 
@@ -468,7 +468,7 @@ class History:
         lives = {id: self.live(id) for id in self.ids}
         first = lives[self.ids[0]]
         assert all(live == first for live in lives.values()), lives
-        assert all(levelling.compare_all() == {} for levelling in self.levelling.values())
+        assert all(anti_entropy.compare_all() == {} for anti_entropy in self.anti_entropy.values())
         for root in ROOTS:
             for name in NAMES:
                 key = (root, name)

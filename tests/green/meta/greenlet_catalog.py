@@ -55,16 +55,16 @@ class Wires:
     sent = 0
     """Records that were asked for, by all."""
 
-    def __init__(self, levelling: AntiEntropy) -> None:
-        self._levelling = levelling
-        self._pinning = levelling.pinning
+    def __init__(self, anti_entropy: AntiEntropy) -> None:
+        self._anti_entropy = anti_entropy
+        self._pinning = anti_entropy.pinning
 
     def request(self, verb: str, body: bytes = b"") -> bytes:
         if verb == "DIGESTS":
             return format_digests(self._pinning.run(self._pinning.catalog.digests))
         assert verb == "PIN" and len(body) <= wire.MAX_MESSAGE
         answers: list[bytes] = []
-        services = SimpleNamespace(pinning=self._pinning, levelling=self._levelling)
+        services = SimpleNamespace(pinning=self._pinning, anti_entropy=self._anti_entropy)
         session = SimpleNamespace(body=lambda: body, party=SimpleNamespace(id="caller"), reply=answers.append)
         peer_requests.pin(cast(Any, services), cast(Any, session), cast(Any, None))
         return answers[0]
@@ -123,7 +123,7 @@ class Link:
     def call(self, lane: str, use: Callable[[Wires], Any], wait_s: float = 10.0) -> Any:
         if self.member.id in self._world.silent:
             raise errors.Unreachable(f"{self.member.id} does not answer")
-        return use(Wires(self._world.levelling[self.member.id]))
+        return use(Wires(self._world.anti_entropy[self.member.id]))
 
     def read_clock(self) -> None:
         self._world.clocks_read.append(self.member.id)
@@ -143,7 +143,7 @@ class World:
         self.forgotten: set[str] = set()
         self.clocks_read: list[str] = []
         self.nodes: dict[str, ReplicatedCatalog] = {}
-        self.levelling: dict[str, AntiEntropy] = {}
+        self.anti_entropy: dict[str, AntiEntropy] = {}
         for id in self.side:
             self._begin(id)
 
@@ -155,7 +155,7 @@ class World:
         view = cast(Any, View(self, id))
         clock = clock_of(lambda: self.now_ms + self.ahead_days[id] * DAY_S * 1000)
         self.nodes[id] = ReplicatedCatalog(catalog, view, folder / "catalog.jsonl", clock)
-        self.levelling[id] = AntiEntropy(self.nodes[id], view, folder, 30.0)
+        self.anti_entropy[id] = AntiEntropy(self.nodes[id], view, folder, 30.0)
 
     def pass_days(self, days: float) -> None:
         self.now_ms += int(days * DAY_S * 1000)
@@ -175,12 +175,12 @@ class World:
         """`"n0 n1"`: n0 compares with n1."""
         for pair in pairs:
             one, other = pair.split()
-            self.levelling[one].compare(cast(Any, Link(self, Member(other, other, ()))))
+            self.anti_entropy[one].compare(cast(Any, Link(self, Member(other, other, ()))))
 
     def level(self) -> None:
         """Everybody compares with everybody, twice: what one learned last reaches those that it met first."""
         for _ in range(2):
-            for each in self.levelling.values():
+            for each in self.anti_entropy.values():
                 each.compare_all()
 
     def chat(self) -> None:
@@ -201,7 +201,7 @@ class World:
         self._begin(id)
 
     def _end(self, id: str) -> None:
-        self.levelling[id].stop()
+        self.anti_entropy[id].stop()
         self.nodes[id].stop()
 
     def restart_empty(self, id: str) -> None:
@@ -253,7 +253,7 @@ def test_a_name_that_only_another_node_knows_is_found_at_once(world: World) -> N
     world.cut()
     world.silent = {"n2"}
     objects = SimpleNamespace(find=no_object, has_bucket=lambda name: False)
-    names = Resolver(world.nodes["n1"], cast(Any, None), world.levelling["n1"], cast(Any, objects), DAY_S)
+    names = Resolver(world.nodes["n1"], cast(Any, None), world.anti_entropy["n1"], cast(Any, objects), DAY_S)
     made = world.nodes["n0"].over([Pin(ROOTS[2], "photos", 1, "ab" * 32, 1, 1, 1, 1, "n0")])
     world.nodes["n0"].merge(made)
     assert names.find("photos").cid == names.find(f"sha256:{'ab' * 32}").cid == ROOTS[2]
@@ -267,7 +267,7 @@ def test_a_name_that_only_another_node_knows_is_found_at_once(world: World) -> N
 def test_who_asks_for_a_removed_name_is_told_how_to_restore_it_as_long_as_that_works(world: World) -> None:
     node = world.nodes["n0"]
     objects = SimpleNamespace(find=no_object, has_bucket=lambda name: False)
-    names = Resolver(node, cast(Any, None), world.levelling["n0"], cast(Any, objects), DAY_S)
+    names = Resolver(node, cast(Any, None), world.anti_entropy["n0"], cast(Any, objects), DAY_S)
     gone = [Pin(root, "my photos/2024", 1, None, 1, 1, 1, node.stamp(), "n0", removed=True) for root in ROOTS[:2]]
     node.merge(gone)
     removed_ms = world.now_ms
@@ -295,7 +295,7 @@ def test_a_new_node_that_has_met_nobody_does_not_say_that_there_is_no_such_name(
     monkeypatch.setattr(View, "knows_nobody", True)
     monkeypatch.setattr(anti_entropy, "CATCH_UP_S", 0.01)
     with pytest.raises(errors.Unready, match="has met no other yet"):
-        world.levelling["n0"].catch_up()
+        world.anti_entropy["n0"].catch_up()
 
 
 def no_object(bucket: str, key: str) -> None:
@@ -311,14 +311,14 @@ def test_who_wants_to_know_what_changed_is_told(world: World) -> None:
 
 
 def test_comparing_with_all_names_those_that_are_away_and_those_that_do_not_answer(world: World) -> None:
-    assert world.levelling["n0"].compare_all() == {}
+    assert world.anti_entropy["n0"].compare_all() == {}
     assert sorted(world.clocks_read) == ["n1", "n2"], "whoever collects by age now knows their clocks"
     world.silent = {"n1"}
-    assert world.levelling["n0"].compare_all() == {"n1": "n1 does not answer"}
+    assert world.anti_entropy["n0"].compare_all() == {"n1": "n1 does not answer"}
     world.cut("n2")
-    assert world.levelling["n0"].compare_all() == {"n1": "n1 does not answer", "n2": "it is away"}
+    assert world.anti_entropy["n0"].compare_all() == {"n1": "n1 does not answer", "n2": "it is away"}
     world.behind_firewalls = {"n1"}
-    assert world.levelling["n0"].compare_all() == {"n1": "it cannot be reached", "n2": "it is away"}
+    assert world.anti_entropy["n0"].compare_all() == {"n1": "it cannot be reached", "n2": "it is away"}
 
 
 def test_of_two_halves_the_later_writer_wins_pin_or_tombstone(world: World) -> None:
@@ -339,18 +339,18 @@ def test_tombstones_go_when_all_know_them_and_are_old(world: World) -> None:
     world.write("n0", 0)
     world.write("n1", 0, removed=True)
     world.pass_days(89)
-    assert world.levelling["n0"].purge(LIFE_S) == 0
+    assert world.anti_entropy["n0"].purge(LIFE_S) == 0
     world.pass_days(2)
     world.cut("n2")
-    assert world.levelling["n0"].purge(LIFE_S) == 0
+    assert world.anti_entropy["n0"].purge(LIFE_S) == 0
     world.cut()
     world.silent = {"n2"}
-    assert world.levelling["n0"].purge(LIFE_S) == 0
+    assert world.anti_entropy["n0"].purge(LIFE_S) == 0
     world.silent = set()
-    assert world.levelling["n0"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n0"].purge(LIFE_S) == 1
     world.compare("n0 n1", "n1 n0")
     assert world.records("n0") == {}
-    assert world.levelling["n1"].purge(LIFE_S) == world.levelling["n2"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n1"].purge(LIFE_S) == world.anti_entropy["n2"].purge(LIFE_S) == 1
     assert len({tuple(node.catalog.digests().buckets) for node in world.nodes.values()}) == 1
 
 
@@ -366,7 +366,7 @@ def absence(world: World) -> None:
     world.write("n1", 0, removed=True)
     world.write("n2", 2)
     world.pass_days(100)
-    assert world.levelling["n0"].purge(LIFE_S) == world.levelling["n1"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n0"].purge(LIFE_S) == world.anti_entropy["n1"].purge(LIFE_S) == 1
     world.forgotten = set()
     world.cut()
 
@@ -384,7 +384,7 @@ def test_who_was_away_for_longer_brings_nothing_back_and_keeps_what_it_stored(
     (dropped,) = (world.folder / "n2").glob("catalog-dropped-*.jsonl")
     assert [json.loads(line)["cid"] for line in dropped.read_text().splitlines()[1:]] == [str(ROOTS[0])]
     assert str(dropped) in caplog.text
-    for each in world.levelling.values():
+    for each in world.anti_entropy.values():
         each.purge(LIFE_S)
     world.level()
     assert world.live("n0") == world.live("n1") == world.live("n2") == {1, 2}
@@ -408,8 +408,8 @@ def test_two_that_were_away_together_do_not_give_it_back_to_each_other(tmp_path:
     world.pass_days(1)
     world.write("n0", 0, removed=True)
     world.pass_days(100)
-    world.levelling["n0"].purge(LIFE_S)
-    world.levelling["n1"].purge(LIFE_S)
+    world.anti_entropy["n0"].purge(LIFE_S)
+    world.anti_entropy["n1"].purge(LIFE_S)
     world.forgotten = set()
     world.compare("n2 n3", "n3 n2")
     world.cut()
@@ -428,8 +428,8 @@ def test_a_whole_cluster_that_was_off_for_longer_loses_nothing(world: World) -> 
     world.pass_days(1000)
     for id in world.nodes:
         world.restart(id)
-    world.levelling["n0"].compare_all()
-    assert world.levelling["n0"].purge(LIFE_S) == 1
+    world.anti_entropy["n0"].compare_all()
+    assert world.anti_entropy["n0"].purge(LIFE_S) == 1
     world.write("n2", 3)
     world.level()
     assert world.live("n0") == world.live("n1") == world.live("n2") == {0, 2, 3}
@@ -443,7 +443,7 @@ def test_a_cluster_whose_clocks_were_all_ahead_for_a_while_loses_no_pin(world: W
     world.write("n0", 0, removed=True)
     world.pass_days(365)
     world.chat()
-    assert [each.purge(LIFE_S) for each in world.levelling.values()] == [1, 1, 1]
+    assert [each.purge(LIFE_S) for each in world.anti_entropy.values()] == [1, 1, 1]
     world.pass_days(-364)
     world.level()
     if restarted:
@@ -476,7 +476,7 @@ def test_a_database_that_breaks_while_the_node_runs_is_begun_anew_from_journal_a
     node.catalog._db = cast(Any, Broken())
     assert [pin.cid for pin in node.run(node.catalog.pins)] == [ROOTS[0]]
     assert node.catalog.quarantined is not None
-    assert world.levelling["n0"]._soon == {"n1", "n2"}
+    assert world.anti_entropy["n0"]._soon == {"n1", "n2"}
     world.write("n0", 1)
     assert world.live("n0") == world.live("n1") == {0, 1}
 
@@ -589,7 +589,7 @@ def test_a_pin_whose_copies_took_long_is_not_taken_for_one_that_was_removed(worl
     store(world, "n0", 2, early)
     world.forgotten = {"n0", "n2"}
     world.pass_days(100)
-    assert world.levelling["n1"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n1"].purge(LIFE_S) == 1
     world.forgotten = set()
     world.cut()
     world.level()
@@ -669,7 +669,7 @@ def test_in_whatever_order_things_happen_all_agree_and_the_latest_wish_holds(
         elif verb == "wait":
             world.pass_days(args[0])
         elif verb == "purge":
-            world.levelling[f"n{args[0]}"].purge(LIFE_S)
+            world.anti_entropy[f"n{args[0]}"].purge(LIFE_S)
     world.cut()
     world.level()
     wanted = {ROOTS.index(pin.cid) for pin in latest.values() if not pin.removed}
@@ -697,7 +697,7 @@ def newcomer(world: World, first: str) -> list[set[int]]:
     world.compare("n0 n1", "n1 n0")
     world.write("n0", 0, removed=True)
     world.pass_days(100)
-    assert [world.levelling[id].purge(LIFE_S) for id in ("n0", "n1")] == [1, 1]
+    assert [world.anti_entropy[id].purge(LIFE_S) for id in ("n0", "n1")] == [1, 1]
     world.forgotten = set()
     world.cut()
     world.compare(first, "n0 n1", "n2 n0")
@@ -718,7 +718,7 @@ def test_what_came_from_a_node_that_was_never_in_contact_is_not_lost(tmp_path: P
     world.forgotten = {"n2", "n3"}
     world.compare("n2 n3", "n3 n2")
     world.pass_days(100)
-    assert world.levelling["n0"].purge(LIFE_S) == world.levelling["n1"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n0"].purge(LIFE_S) == world.anti_entropy["n1"].purge(LIFE_S) == 1
     world.forgotten = set()
     world.cut()
     world.compare("n2 n0", "n0 n2", "n1 n2", "n2 n1")
@@ -790,7 +790,7 @@ def play(world: World, steps: list[tuple[Any, ...]]) -> dict[Key, Pin]:
 
 def purge_all(world: World) -> None:
     """Each half of the network has struck the other one."""
-    for id, each in world.levelling.items():
+    for id, each in world.anti_entropy.items():
         world.forgotten = {other for other in world.nodes if world.side[other] != world.side[id]}
         each.purge(LIFE_S)
     world.forgotten = set()
@@ -879,14 +879,14 @@ def test_a_full_catalog_is_not_level_with_who_has_more_and_neither_is_that_one(w
     other.merge(some(5))
     one.catalog.max_records = 3
     for _ in range(2):
-        missed = world.levelling["n0"].compare_all()
+        missed = world.anti_entropy["n0"].compare_all()
         assert missed["n1"] == "the catalog is full with 3 records; see [storage] max_pins on this node"
-        assert world.levelling["n1"].compare_all() == {"n0": "its catalog is full; see [storage] max_pins there"}
-    assert world.levelling["n0"].levels.direct_ms("n1") == world.levelling["n1"].levels.direct_ms("n0") == 0
+        assert world.anti_entropy["n1"].compare_all() == {"n0": "its catalog is full; see [storage] max_pins there"}
+    assert world.anti_entropy["n0"].levels.direct_ms("n1") == world.anti_entropy["n1"].levels.direct_ms("n0") == 0
     assert one.run(one.catalog.counts) == (3, 0)
     one.catalog.max_records = 5
-    assert world.levelling["n1"].compare_all() == {}
-    assert world.levelling["n0"].compare_all() == {}
+    assert world.anti_entropy["n1"].compare_all() == {}
+    assert world.anti_entropy["n0"].compare_all() == {}
     assert world.records("n0") == world.records("n1")
 
 
@@ -894,12 +894,12 @@ def test_who_refuses_a_stamp_is_not_level_with_who_has_it_and_neither_is_that_on
     one, other = world.nodes["n0"], world.nodes["n1"]
     ahead = some(1, stamp=hlc.stamp_of(world.now_ms + 2 * DAY_S * 1000))
     other.run(other.catalog.merge, ahead + some(2, 5))
-    assert "over a day in the future" in world.levelling["n0"].compare_all()["n1"]
-    assert "no stamp so far in the future" in world.levelling["n1"].compare_all()["n0"]
-    assert world.levelling["n0"].levels.direct_ms("n1") == world.levelling["n1"].levels.direct_ms("n0") == 0
+    assert "over a day in the future" in world.anti_entropy["n0"].compare_all()["n1"]
+    assert "no stamp so far in the future" in world.anti_entropy["n1"].compare_all()["n0"]
+    assert world.anti_entropy["n0"].levels.direct_ms("n1") == world.anti_entropy["n1"].levels.direct_ms("n0") == 0
     assert one.run(one.catalog.counts) == (2, 0), "the others came"
     world.pass_days(2)
-    assert world.levelling["n0"].compare_all() == {}
+    assert world.anti_entropy["n0"].compare_all() == {}
 
 
 def test_a_live_pin_that_found_no_room_is_not_taken_for_one_that_was_removed(world: World) -> None:
@@ -912,7 +912,7 @@ def test_a_live_pin_that_found_no_room_is_not_taken_for_one_that_was_removed(wor
     world.cut("n1")
     world.forgotten = {"n1"}
     world.pass_days(100)
-    assert world.levelling["n0"].purge(LIFE_S) == world.levelling["n2"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n0"].purge(LIFE_S) == world.anti_entropy["n2"].purge(LIFE_S) == 1
     world.forgotten = set()
     world.cut()
     world.level()
@@ -923,13 +923,13 @@ def test_full_catalogs_let_go_of_old_tombstones_that_the_others_have_no_room_for
     for number, id in enumerate(world.nodes):
         world.nodes[id].catalog.max_records = 3
         world.nodes[id].merge(some(3, 10 * number, removed=True))
-    assert len(world.levelling["n0"].compare_all()) == 2, "a tombstone may stand for blocks that can be restored"
-    assert world.levelling["n0"].compare_all(world.now_ms + 1) == {}
+    assert len(world.anti_entropy["n0"].compare_all()) == 2, "a tombstone may stand for blocks that can be restored"
+    assert world.anti_entropy["n0"].compare_all(world.now_ms + 1) == {}
     world.pass_days(100)
     world.nodes["n0"].catalog.max_records = 4
     world.nodes["n0"].merge(some(1, 90, removed=True, stamp=hlc.stamp_of(world.now_ms)))
-    assert [each.purge(LIFE_S) for each in world.levelling.values()] == [3, 3, 3]
-    assert world.levelling["n0"].compare_all() == {}
+    assert [each.purge(LIFE_S) for each in world.anti_entropy.values()] == [3, 3, 3]
+    assert world.anti_entropy["n0"].compare_all() == {}
     assert {*world.records("n0")} == {*world.records("n1")} == {(ROOTS[0], "name-90")}
 
 
@@ -940,9 +940,9 @@ def test_tombstones_that_one_has_let_go_of_hold_nobody_up(world: World) -> None:
         node.merge([gone])
     world.level()
     world.pass_days(100)
-    assert world.levelling["n1"].purge(LIFE_S) == 1
+    assert world.anti_entropy["n1"].purge(LIFE_S) == 1
     for id in ("n0", "n1"):
-        assert world.levelling[id].compare_all() == {}
+        assert world.anti_entropy[id].compare_all() == {}
     node = world.nodes["n1"]
     assert node.merge([gone]) == []
     assert node.without_room([gone]) == 0, "if it lets go of them after the caller has read its digests"

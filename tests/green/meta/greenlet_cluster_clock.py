@@ -86,17 +86,17 @@ def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: Machine, tmp_pat
     cluster = World(1).cluster
     clock = ClusterClock(cluster, None, no_space)
     pinning = ReplicatedCatalog(Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock)
-    levelling = AntiEntropy(pinning, cluster, tmp_path, 30.0)
+    anti_entropy = AntiEntropy(pinning, cluster, tmp_path, 30.0)
     pin = Pin(CID(RAW, multihash(SHA2_256, b"")), "", 1, None, 1, 1, 1, pinning.stamp(), "me")
     pinning.merge([pin._replace(name="a", expires=clock.require_ms() + 1000), pin._replace(name="b", removed=True)])
     machine.wall_s += 2 * DAY_S
     clock.refresh()
     pinning.expire()
-    assert (levelling.purge(DAY_S), pinning.catalog.counts()) == (0, (1, 1))
+    assert (anti_entropy.purge(DAY_S), pinning.catalog.counts()) == (0, (1, 1))
     for _ in range(2 * 360):  # two hours
         machine.wall_s += 10
         machine.monotonic_s += 10
         clock.refresh()
     pinning.expire()
-    assert (levelling.purge(DAY_S), pinning.catalog.counts()) == (2, (0, 0))
+    assert (anti_entropy.purge(DAY_S), pinning.catalog.counts()) == (2, (0, 0))
     pinning.stop()

@@ -11,7 +11,6 @@ from p2pfs import errors, green
 from p2pfs.core.meta.ledger import Change, RowKey
 from p2pfs.core.raft.effects import Step, Write
 from p2pfs.core.raft.log import AppliedState, LogEntry
-from p2pfs.node.meta import proposer as desks
 from p2pfs.node.meta.proposer import Proposer
 
 PLACE = RowKey("object", "bucket", "key")
@@ -20,7 +19,7 @@ PLACE = RowKey("object", "bucket", "key")
 class Clerk:
     """Of two keepers, the other of which does not answer: what it proposes is not through."""
 
-    term, is_clerk, level = 1, True, AppliedState(seq=1, term=1)
+    term, is_leader, level = 1, True, AppliedState(seq=1, term=1)
 
     def reading(self, now_s: float) -> int:
         return self.level.seq
@@ -30,7 +29,7 @@ class Clerk:
 
 
 def test_a_change_waits_for_the_one_whose_end_nobody_knows(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(desks, "COMMIT_S", 0.01)
+    monkeypatch.setattr(proposers, "COMMIT_S", 0.01)
     decided: list[int] = []
 
     def decide(changes: list[Change], seq: int) -> tuple[list[Any], list[None]]:
@@ -42,13 +41,13 @@ def test_a_change_waits_for_the_one_whose_end_nobody_knows(monkeypatch: pytest.M
         keeper=Clerk(), group=green.Group("test"), ledger=SimpleNamespace(decide=decide), note=lambda step: None,
         run=lambda job, *args: job(*args), wait_for=lambda seq, seconds: seq <= level, write_error="",
     )
-    desk, change = Proposer(cast(Any, keeping), lambda: True, str), Change(((PLACE, "{}"),), ())
+    proposer, change = Proposer(cast(Any, keeping), lambda: True, str), Change(((PLACE, "{}"),), ())
     with pytest.raises(errors.Unreachable):
-        desk._decide([[change]])
+        proposer._decide([[change]])
     with pytest.raises(errors.Unready):
-        desk._decide([[change]])
+        proposer._decide([[change]])
     assert decided == [2], "the second would not have seen what the first changes"
     level = 2
     with pytest.raises(errors.Unreachable):
-        desk._decide([[change]])
+        proposer._decide([[change]])
     assert len(decided) == 2

@@ -21,7 +21,7 @@ from p2pfs.node.meta.raft_node import RaftEvent
 VOTERS = ("a/1", "b/1", "c/1")
 
 
-def circle_of(*members: str, voters: tuple[str, ...] = VOTERS, struck: str = "", away: str = "") -> RaftCluster:
+def raft_cluster_of(*members: str, voters: tuple[str, ...] = VOTERS, struck: str = "", away: str = "") -> RaftCluster:
     """As node a sees it."""
     rows = [Member(id, f"node-{id}", ("127.0.0.1:9",), "dead" if id in away else "alive", 1) for id in members]
     known = [SimpleNamespace(member=row, state_since=time.monotonic()) for row in rows]
@@ -34,41 +34,41 @@ def circle_of(*members: str, voters: tuple[str, ...] = VOTERS, struck: str = "",
 
 
 def test_who_votes_stays_though_it_never_asked() -> None:
-    assert next_voters(VOTERS, circle_of("a", "b", "c")._candidates()) == VOTERS
+    assert next_voters(VOTERS, raft_cluster_of("a", "b", "c")._candidates()) == VOTERS
 
 
 def test_the_first_bucket_says_whom_it_waits_for() -> None:
-    circle = circle_of("a", "b", "c", voters=())
-    cast(Any, circle._keeping.cluster).live_peers = list
+    raft_cluster = raft_cluster_of("a", "b", "c", voters=())
+    cast(Any, raft_cluster._keeping.cluster).live_peers = list
     with pytest.raises(errors.Unready, match=r"bucket.* node-b, node-c .*\(forget\)"):
-        circle.need()
+        raft_cluster.need()
 
 
 def test_a_ledger_that_was_begun_anew_is_another_keeper() -> None:
-    circle = circle_of("a", "b", "c")
-    circle._copies["b"] = "b/2"
-    assert "b/1" not in next_voters(VOTERS, circle._candidates())
+    raft_cluster = raft_cluster_of("a", "b", "c")
+    raft_cluster._copies["b"] = "b/2"
+    assert "b/1" not in next_voters(VOTERS, raft_cluster._candidates())
 
 
 def test_who_is_struck_or_lost_its_ledger_is_lost_as_a_keeper() -> None:
-    circle = circle_of("a", "b", "d", struck="c")
-    circle._copies["b"] = "b/2"
-    circle._note_losses()
-    keeper = circle._keeping.keeper
+    raft_cluster = raft_cluster_of("a", "b", "d", struck="c")
+    raft_cluster._copies["b"] = "b/2"
+    raft_cluster._note_losses()
+    keeper = raft_cluster._keeping.keeper
     assert keeper.lost == {"b/1", "c/1"} and keeper.others == {"b/2", "d/"} and keeper.is_complete
 
 
 def test_who_is_not_known_may_live() -> None:
-    circle = circle_of("a", struck="c")
-    circle._note_losses()
-    assert not circle._keeping.keeper.is_complete, "this node's list of members may be lost"
+    raft_cluster = raft_cluster_of("a", struck="c")
+    raft_cluster._note_losses()
+    assert not raft_cluster._keeping.keeper.is_complete, "this node's list of members may be lost"
 
 
 def test_status_says_whom_buckets_wait_for() -> None:
     def trouble(*members: str, **states: str) -> str:
-        circle = circle_of(*members, **states)  # type: ignore[arg-type]
-        circle._note_losses()
-        return circle.trouble
+        raft_cluster = raft_cluster_of(*members, **states)  # type: ignore[arg-type]
+        raft_cluster._note_losses()
+        return raft_cluster.trouble
 
     assert not trouble("a", "b", "c")
     assert not trouble("a", "b", "c", away="c"), "two of three elect one"
@@ -78,17 +78,17 @@ def test_status_says_whom_buckets_wait_for() -> None:
     assert not trouble("a", "d", struck="bc"), "they go on just now"
 
 
-def test_who_only_learns_finds_the_next_clerk() -> None:
-    circle = circle_of("a", "b", "c", voters=("b/1", "c/1", "d/1"))
-    keeping = cast(Any, circle._keeping)
-    keeping.keeper.clerk, keeping.learn = "d/1", lambda *news: None
+def test_who_only_learns_finds_the_next_leader() -> None:
+    raft_cluster = raft_cluster_of("a", "b", "c", voters=("b/1", "c/1", "d/1"))
+    keeping = cast(Any, raft_cluster._keeping)
+    keeping.keeper.leader, keeping.learn = "d/1", lambda *news: None
     answer = format_news(RaftEvent(AppendEntries(0, Position(0, 0), (), 0, 0.0), leader="b/1"))
-    circle.learn_from(cast(Any, SimpleNamespace(member=SimpleNamespace(id="c"), call=lambda lane, ask: answer)))
-    assert keeping.keeper.clerk == "b/1", "d may be gone"
+    raft_cluster.learn_from(cast(Any, SimpleNamespace(member=SimpleNamespace(id="c"), call=lambda lane, ask: answer)))
+    assert keeping.keeper.leader == "b/1", "d may be gone"
 
 
 def test_what_a_member_said_before_it_was_seated_counts_no_more() -> None:
-    circle = circle_of("a", "b", "c")
-    circle._copies["b"], circle._voters = "b/0", ("a/1", "c/1")
-    circle._note_voters()
-    assert next_voters(VOTERS, circle._candidates()) == VOTERS
+    raft_cluster = raft_cluster_of("a", "b", "c")
+    raft_cluster._copies["b"], raft_cluster._voters = "b/0", ("a/1", "c/1")
+    raft_cluster._note_voters()
+    assert next_voters(VOTERS, raft_cluster._candidates()) == VOTERS

@@ -42,7 +42,7 @@ class Site:
             ),
             run=lambda job, *args: job(*args), check=lambda: None, clock=clock_of(lambda: age_clock.now_ns() // 1_000_000),
         )
-        levelling = self.levelling = cast(
+        anti_entropy = self.anti_entropy = cast(
             Any, SimpleNamespace(pinning=pinning, compare_all=lambda *_: {}, purge=lambda life_s: None)
         )
         config = cast(Any, SimpleNamespace(
@@ -50,11 +50,11 @@ class Site:
             storage=SimpleNamespace(gc_grace=2 * 3600.0), cluster=SimpleNamespace(tombstone_life=3600.0, replicas=2),
         ))
         self.audit = Audit(
-            self.world.local, self.world.cluster, self.world.fetcher, self.world.placer, levelling,
+            self.world.local, self.world.cluster, self.world.fetcher, self.world.replicator, anti_entropy,
             contents_of(pinning), lambda: config,
         )
-        self.wanting = self.audit._wanting
-        self.audit._wanting = cast(Any, self)
+        self.live_set = self.audit._live_set
+        self.audit._live_set = cast(Any, self)
         self.noted: list[Pin] = []
         self.is_readable = False
         self.is_damaged = False
@@ -120,7 +120,7 @@ def test_what_was_removed_lately_is_kept_also_where_the_pin_was_never_known(
     monkeypatch.setattr(age_clock, "now_ns", lambda: now_ns)
     site = Site(tmp_path)
     audit = site.audit
-    audit._wanting = site.wanting
+    audit._live_set = site.live_set
     site.world.local.put(PIN.cid.multihash, memoryview(b""))
     stamp = hlc.stamp_of((now_ns - removed_h * HOUR_NS) // 1_000_000)
     tombstone = PIN._replace(removed=True, stamp=stamp)
@@ -129,17 +129,17 @@ def test_what_was_removed_lately_is_kept_also_where_the_pin_was_never_known(
         audit.pins_changed([tombstone])
         return {}
 
-    site.levelling.compare_all = compare_all
+    site.anti_entropy.compare_all = compare_all
     report = audit._do(AuditWork.WALK, is_dry=False)
     assert report.held_up == ""
     assert report.collected.blocks == (removed_h > 2)
     assert site.world.local.have([PIN.cid.multihash]) == [removed_h < 2]
-    site.wanting.close()
+    site.live_set.close()
     site.close()
 
 
 def test_a_walk_that_began_without_a_confirmed_time_collects_nothing(site: Site) -> None:
-    clock, site.is_readable = site.levelling.pinning.clock, True
+    clock, site.is_readable = site.anti_entropy.pinning.clock, True
     confirmed = clock.require_ms
 
     def unconfirmed_once() -> int:

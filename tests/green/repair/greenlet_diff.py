@@ -135,10 +135,10 @@ def test_while_others_are_to_be_asked_only_what_they_are_asked_about_is_in_memor
 
     ask_about = DiskDiff._ask_about
     monkeypatch.setattr(DiskDiff, "_ask_about", look)
-    haul = GcResult(1 << 63)
+    gc_result = GcResult(1 << 63)
     report = AuditReport()
-    site.standing.compare(site.inventory, range(PARTS), report, haul, lambda done: None)
-    assert (len(haul.rows), report.waiting.blocks, site.standing.figures.missing_blocks) == (len(unwanted), 1, 1)
+    site.standing.compare(site.inventory, range(PARTS), report, gc_result, lambda done: None)
+    assert (len(gc_result.rows), report.waiting.blocks, site.standing.figures.missing_blocks) == (len(unwanted), 1, 1)
     assert [live.block for found in gathered for live, _ in found.surplus] == [surplus]
     assert len(gathered) == PARTS
     assert not any(found.unwanted or found.kept or found.missing for found in gathered)

@@ -24,20 +24,20 @@ def block(number: int) -> Multihash:
 
 
 def test_what_is_younger_than_the_grace_waits() -> None:
-    haul = GcResult(oldest_ns=1000)
-    haul.add([(block(1), Seen(10, 1000)), (block(2), Seen(20, 1001)), (block(3), Seen(30, 5))])
-    assert [row[0] for row in haul.rows] == [block(1), block(3)]
-    assert haul.young == Amount(1, 20)
-    assert haul.left == NOTHING
+    gc_result = GcResult(oldest_ns=1000)
+    gc_result.add([(block(1), Seen(10, 1000)), (block(2), Seen(20, 1001)), (block(3), Seen(30, 5))])
+    assert [row[0] for row in gc_result.rows] == [block(1), block(3)]
+    assert gc_result.young == Amount(1, 20)
+    assert gc_result.left == NOTHING
 
 
 def test_more_than_one_pass_collects_is_left_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(garbage_collection, "MOST", 3)
-    haul = GcResult(oldest_ns=1000)
+    gc_result = GcResult(oldest_ns=1000)
     for number in range(5):
-        haul.add([(block(number), Seen(10, number))])
-    assert len(haul.rows) == 3
-    assert haul.left == Amount(2, 20)
+        gc_result.add([(block(number), Seen(10, number))])
+    assert len(gc_result.rows) == 3
+    assert gc_result.left == Amount(2, 20)
 
 
 def member(id: str, state: str = "alive") -> Member:

@@ -38,7 +38,7 @@ class Buckets(Lacking):
         self.branches: dict[CID, bytes] = {}
         self.objects: dict[int, set[bytes]] = {}
         contents = GcRoots(Here(), self, lambda: None, lambda: self.replicas)
-        self.wanting = LiveSet(self, self, contents, BufferPool("test", wire.MAX_BLOCK), folder)
+        self.live_set = LiveSet(self, self, contents, BufferPool("test", wire.MAX_BLOCK), folder)
 
     def read_any(self, query: Callable[[Ledger], Any]) -> Any:
         found = query(self.ledger)
@@ -74,8 +74,8 @@ class Buckets(Lacking):
     def walk(self) -> int:
         """Check what a walk finds; how many rows it read."""
         self.rows_read, report = 0, AuditReport()
-        self.wanting.walk(NEVER_MS, report, lambda done: None)
-        found = {it.block: it.copies for part in range(256) for it in self.wanting.inventory.bucket(part).values()}
+        self.live_set.walk(NEVER_MS, report, lambda done: None)
+        found = {it.block: it.copies for part in range(256) for it in self.live_set.inventory.bucket(part).values()}
         assert found == {block: self.replicas for blocks in self.objects.values() for block in blocks}
         assert report.pins == len(self.objects)
         return self.rows_read
@@ -84,7 +84,7 @@ class Buckets(Lacking):
 @pytest.fixture
 def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets]:
     """Forty objects in four strata; the inventory is partly on disk."""
-    monkeypatch.setattr(mark_cache, "STRATUM_BLOCKS", 10)
+    monkeypatch.setattr(mark_cache, "SEGMENT_BLOCKS", 10)
     monkeypatch.setattr(mark_cache, "PAGE", 5)
     monkeypatch.setattr(mark, "REST", 0)
     monkeypatch.setattr(live_set, "INVENTORY_BYTES", 1500)
@@ -95,7 +95,7 @@ def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets
     made.ledger.close()
 
 
-def test_only_strata_that_lost_a_row_are_read_again(buckets: Buckets) -> None:
+def test_only_mark_cache_that_lost_a_row_are_read_again(buckets: Buckets) -> None:
     assert [buckets.walk(), buckets.walk(), buckets.walk()] == [40, 0, 0]
     buckets.change({13: None})
     assert [buckets.walk(), buckets.walk()] == [9, 0]
@@ -128,7 +128,7 @@ def test_nothing_is_remembered_of_changes_that_are_not_all_here(buckets: Buckets
 def test_what_could_not_be_read_is_tried_again(buckets: Buckets) -> None:
     cid, block = buckets.branches.popitem()
     for _ in range(2):
-        buckets.wanting.walk(NEVER_MS, report := AuditReport(), lambda done: None)
+        buckets.live_set.walk(NEVER_MS, report := AuditReport(), lambda done: None)
         assert report.unreadable == [cid]
     buckets.branches[cid] = block
     assert buckets.walk() == 10

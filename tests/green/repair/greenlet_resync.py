@@ -55,9 +55,9 @@ class Site:
         self.others = Others()
         self.local = LocalStore(MemoryStore(max_size), 1)
         fetcher: Any = self.others
-        placer: Any = None
+        replicator: Any = None
         buffers = BufferPool("test", 4 * wire.MAX_BLOCK)
-        self.repair = Repair(self.local, fetcher, placer, buffers, lambda: 1 << 30, lambda live: 2)
+        self.repair = Repair(self.local, fetcher, replicator, buffers, lambda: 1 << 30, lambda live: 2)
         self.repair.start()
 
     def compare(self) -> None:
@@ -167,7 +167,7 @@ def test_without_room_what_others_hold_is_not_fetched() -> None:
 def test_without_room_what_a_member_that_drains_holds_is_given_to_the_next_rank() -> None:
     site = Site(max_size=len(DATA) - 1)
     site.repair._stays = lambda id: id != "b"
-    site.repair._placer = SimpleNamespace(put=lambda *_: Copies(("c", "d"), is_new=True))  # type: ignore[assignment]
+    site.repair._replicator = SimpleNamespace(put=lambda *_: Copies(("c", "d"), is_new=True))  # type: ignore[assignment]
     try:
         site.compare()
         site.wait(lambda: site.repair.backlog.displaced == Amount(1, len(DATA)))
@@ -181,7 +181,7 @@ def test_what_finds_no_room_anywhere_is_fetched_less_and_less_often(monkeypatch:
     monkeypatch.setattr(resync, "RETRY_S", 1000.0)
     site = Site(max_size=len(DATA) - 1)
     site.others.holding = {"b"}
-    site.repair._placer = SimpleNamespace(put=lambda *_: Copies(("b",), is_new=False))  # type: ignore[assignment]
+    site.repair._replicator = SimpleNamespace(put=lambda *_: Copies(("b",), is_new=False))  # type: ignore[assignment]
     try:
         for _ in range(5):
             site.compare()

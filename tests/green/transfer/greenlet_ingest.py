@@ -27,7 +27,7 @@ def world() -> Iterator[World]:
 
 @pytest.fixture
 def work(world: World) -> Iterator[Ingest]:
-    with contextlib.closing(Ingest(world.local, world.placer, world.buffers, Profile(), 2, lambda: 2)) as work:
+    with contextlib.closing(Ingest(world.local, world.replicator, world.buffers, Profile(), 2, lambda: 2)) as work:
         yield work
 
 
@@ -105,7 +105,7 @@ def test_small_files_travel_in_few_messages_and_those_that_are_there_not_at_all(
     def store(first: int, is_dry: bool = False) -> Ingest:
         """100 files that nobody has from that number on, or has."""
         with contextlib.closing(
-            Ingest(world.local, world.placer, world.buffers, Profile(), 2, lambda: 2, is_dry)
+            Ingest(world.local, world.replicator, world.buffers, Profile(), 2, lambda: 2, is_dry)
         ) as work:
             folder = Folder(work, lambda link: None)
             for number in range(first, first + 100):

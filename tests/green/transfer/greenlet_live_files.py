@@ -44,7 +44,7 @@ class Writer:
 def work(request: pytest.FixtureRequest) -> Iterator[Ingest]:
     world = World(3)
     chosen = named(request.param)
-    with contextlib.closing(Ingest(world.local, world.placer, world.buffers, chosen, 2, lambda: 2)) as work:
+    with contextlib.closing(Ingest(world.local, world.replicator, world.buffers, chosen, 2, lambda: 2)) as work:
         yield work
     world.close()
 

@@ -34,7 +34,7 @@ def put(world: World, wanted: int, quorum: int, cid: CID, data: bytes) -> tuple[
     """Who holds it, and the seconds that it took; nobody reads the buffer any more."""
     view = memoryview(bytearray(data))
     begin = time.monotonic()
-    copies = world.placer.put(cid, view, wanted, quorum, remember_nothing)
+    copies = world.replicator.put(cid, view, wanted, quorum, remember_nothing)
     took_s = time.monotonic() - begin
     view.release()  # would be refused if somebody still had a hold on it
     return set(copies.holders), took_s
@@ -150,7 +150,7 @@ def place_all(world: World, blocks: list[tuple[CID, bytes]]) -> tuple[int, int]:
     for peer in world.peers.values():
         peer.questions = peer.puts = 0
     for cid, data in blocks:
-        world.placer.put(cid, memoryview(data), 1, 1, remember_nothing, expected=expected)
+        world.replicator.put(cid, memoryview(data), 1, 1, remember_nothing, expected=expected)
     return sum(peer.questions for peer in world.peers.values()), sum(peer.puts for peer in world.peers.values())
 
 
@@ -174,7 +174,7 @@ def put_together(world: World, count: int = 40) -> tuple[list[replicate.Copies |
     """What became of small blocks that two should have, and the seconds that it took."""
     blocks = [(cid, memoryview(data)) for cid, data in (new_block() for _ in range(count))]
     begin = time.monotonic()
-    return world.placer.put_small(blocks, 2, 2), time.monotonic() - begin
+    return world.replicator.put_small(blocks, 2, 2), time.monotonic() - begin
 
 
 def test_small_blocks_take_one_message_to_each_member(world: World) -> None:

@@ -133,7 +133,7 @@ def test_small_puts_to_one_peer_travel_together(world: World) -> None:
     written: list[tuple[CID, str, int]] = []
     group = green.Group("puts")
     for cid, data in wanted.items():
-        group.spawn("put", world.placer.put, cid, memoryview(data), 2, 2, lambda *row: written.append(row))
+        group.spawn("put", world.replicator.put, cid, memoryview(data), 2, 2, lambda *row: written.append(row))
     assert group.join(30)
     holders = {cid: sum(cid.multihash in peer.blocks for peer in world.peers.values()) for cid in wanted}
     ours = sum(world.local.have([cid.multihash for cid in wanted]))

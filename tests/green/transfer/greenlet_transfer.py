@@ -90,14 +90,14 @@ def test_what_nobody_has_names_who_was_asked_and_who_was_silent(world: World) ->
 def test_a_put_goes_to_the_owners_and_past_those_that_fail(world: World) -> None:
     cid, data = block_owned_by_others(world)
     first, second = world.owners(cid)
-    copies = world.placer.put(cid, memoryview(data), 2, 2, remember_nothing)
+    copies = world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
     assert set(copies.holders) == {first, second}
     assert copies.is_new
-    assert not world.placer.put(cid, memoryview(data), 2, 2, remember_nothing).is_new
+    assert not world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing).is_new
     cid, data = block_owned_by_others(world)
     first, second, third = world.owners(cid, 3)
     world.peers[first].refuses = errors.NoSpace("full")
-    copies = world.placer.put(cid, memoryview(data), 2, 2, remember_nothing)
+    copies = world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
     assert set(copies.holders) == {second, third}
 
 
@@ -106,11 +106,11 @@ def test_a_put_without_quorum_says_why(world: World) -> None:
     for peer in world.peers.values():
         peer.refuses = errors.Unreachable("gone")
     with pytest.raises(errors.TooFewNodes, match="1 of the 2 nodes needed"):
-        world.placer.put(cid, memoryview(data), 2, 2, remember_nothing)
+        world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
     for peer in world.peers.values():
         peer.refuses = errors.NoSpace("full")
     with pytest.raises(errors.NoSpace):
-        world.placer.put(cid, memoryview(data), 2, 2, remember_nothing)
+        world.replicator.put(cid, memoryview(data), 2, 2, remember_nothing)
 
 
 FIXED = Profile().with_chunk(1024)
@@ -119,7 +119,7 @@ BY_CONTENT = Profile("fastcdc", 16 * 1024, 4096, 64 * 1024, max_links=8, is_fixe
 
 def ingest(world: World, profile: Profile = FIXED) -> Ingest:
     """A store of small leaves."""
-    return Ingest(world.local, world.placer, world.buffers, profile, 2, lambda: 2)
+    return Ingest(world.local, world.replicator, world.buffers, profile, 2, lambda: 2)
 
 
 def feed(data: bytes) -> Any:
@@ -217,7 +217,7 @@ def test_stores_for_buckets_learn_together_whom_not_to_ask(
     settings = SimpleNamespace(replicas=2, write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600)
     services = SimpleNamespace(
         config=SimpleNamespace(cluster=settings, storage=settings), cluster=SimpleNamespace(quorum=int, limited=int),
-        local=world.local, placer=world.placer, own_buffers=world.buffers,
+        local=world.local, replicator=world.replicator, own_buffers=world.buffers,
     )
     for _ in range(ASK_FIRST * len(world.peers)):  # each block goes to one of them at least
         with closing(new_ingest(services, options)) as work:
@@ -225,7 +225,7 @@ def test_stores_for_buckets_learn_together_whom_not_to_ask(
             add_stream(file, io.BytesIO(random.randbytes(100_000)).readinto, world.paced)
             file.finish()
             work.join()
-    assert all(map(world.placer.of_buckets.asks, world.peers)) != is_shared
+    assert all(map(world.replicator.of_buckets.asks, world.peers)) != is_shared
     assert (world.buffers.in_use, world.paced.in_use) == (0, 0)
 
 
@@ -479,7 +479,7 @@ def test_no_copy_reads_the_buffer_after_a_put_was_cut_off(world: World) -> None:
         world.peers[id].hangs = True
     group = green.Group("putter")
     view = memoryview(bytearray(data))
-    group.spawn("put", world.placer.put, cid, view, 2, 2, remember_nothing)
+    group.spawn("put", world.replicator.put, cid, view, 2, 2, remember_nothing)
     assert any(world.peers[id].is_asked.wait(30) for id in world.owners(cid))
     group.close()
     view.release()  # would be refused if somebody still had a hold on it

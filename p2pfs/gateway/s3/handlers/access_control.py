@@ -20,26 +20,26 @@ BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictP
 
 def acl(asked: S3Request) -> Response:
     """Get and Put of a bucket's ACL, or an object's."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     found = None
     if asked.key:
-        found = require_content(asked, asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
+        found = require_content(asked, asked.backend.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
     if asked.method == "GET":
         return answer("AccessControlPolicy", acls.to_document((found or bucket).acl))
     wanted = opening(asked, bucket, acls.of_request(asked.headers, asked.document()))
     if found is not None:
         if wanted != found.acl:
-            asked.shelves.describe(asked.bucket, found, lambda it: it.but(acl=wanted))
+            asked.backend.describe(asked.bucket, found, lambda it: it.but(acl=wanted))
     elif wanted != bucket.acl:
         if not asked.may(Right.ADMINISTER):
             raise S3Error("AccessDenied", "To open or close a bucket takes the role admin")
-        asked.shelves.set(bucket, "block", "ownership", acl=wanted)
+        asked.backend.set(bucket, "block", "ownership", acl=wanted)
     return Response(status=200)
 
 
 def policy(asked: S3Request) -> Response:
     """GetBucketPolicy, PutBucketPolicy, DeleteBucketPolicy."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.policy:
             raise S3Error("NoSuchBucketPolicy", BucketName=asked.bucket)
@@ -47,7 +47,7 @@ def policy(asked: S3Request) -> Response:
     wanted = _read_policy(asked) if asked.method == "PUT" else ""
     if bucket.block.get("BlockPublicPolicy") and policies.is_public(wanted):
         raise S3Error("AccessDenied", "The bucket's public access block forbids policies that open it to everybody")
-    asked.shelves.set(bucket, "block", policy=wanted)
+    asked.backend.set(bucket, "block", policy=wanted)
     return Response(status=204)
 
 
@@ -68,13 +68,13 @@ def _read_policy(asked: S3Request) -> str:
 
 def policy_status(asked: S3Request) -> Response:
     """GetBucketPolicyStatus: can others than the keys see something?"""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     return answer("PolicyStatus", [("IsPublic", bool(bucket.acl) or policies.is_public(bucket.policy))])
 
 
 def public_access_block(asked: S3Request) -> Response:
     """GetPublicAccessBlock, PutPublicAccessBlock, DeletePublicAccessBlock."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.block:
             raise S3Error("NoSuchPublicAccessBlockConfiguration", BucketName=asked.bucket)
@@ -83,13 +83,13 @@ def public_access_block(asked: S3Request) -> Response:
     if asked.method == "PUT":
         root = read(asked.document(), "PublicAccessBlockConfiguration", " ".join(BLOCKS))
         block = {name: flag_at(root, name) for name in BLOCKS}
-    asked.shelves.set(bucket, block=block)
+    asked.backend.set(bucket, block=block)
     return Response(status=200 if block else 204)
 
 
 def ownership(asked: S3Request) -> Response:
     """GetBucketOwnershipControls, PutBucketOwnershipControls, DeleteBucketOwnershipControls."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.ownership:
             raise S3Error("OwnershipControlsNotFoundError", BucketName=asked.bucket)
@@ -100,7 +100,7 @@ def ownership(asked: S3Request) -> Response:
         wanted = read_ownership(value_at(root, "Rule/ObjectOwnership") or "none")
     if wanted == OWNERSHIPS[0] and bucket.acl:
         raise S3Error("InvalidBucketAclWithObjectOwnership")
-    asked.shelves.set(bucket, "acl", ownership=wanted)
+    asked.backend.set(bucket, "acl", ownership=wanted)
     return Response(status=200 if wanted else 204)
 
 

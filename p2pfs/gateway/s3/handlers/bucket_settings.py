@@ -38,7 +38,7 @@ def make(asked: S3Request) -> Response:
     if is_locked == "true":
         wanted = replace(wanted, versioning="Enabled", lock={"is_on": True})
     try:
-        asked.shelves.make(wanted)
+        asked.backend.make(wanted)
     except S3Error as error:
         if error.code != "BucketAlreadyOwnedByYou" or not _is_repeated(asked, wanted):
             raise
@@ -64,7 +64,7 @@ def _is_repeated(asked: S3Request, wanted: Bucket) -> bool:
     """In us-east-1 Amazon answers 200 for one's own bucket. So do we, if the bucket has what the request asks for."""
     if asked.claim is None or asked.claim.region != "us-east-1":
         return False
-    found = asked.shelves.bucket(asked.bucket)
+    found = asked.backend.bucket(asked.bucket)
     return (
         found.acl == wanted.acl and bool(found.lock) >= bool(wanted.lock) and wanted.ownership in ("", found.ownership)
         and wanted.tags in ({}, found.tags)
@@ -73,51 +73,51 @@ def _is_repeated(asked: S3Request, wanted: Bucket) -> bool:
 
 def head(asked: S3Request) -> Response:
     """HeadBucket."""
-    asked.shelves.bucket(asked.bucket)
+    asked.backend.bucket(asked.bucket)
     return Response(status=200, headers={"x-amz-bucket-region": REGION})
 
 
 def remove(asked: S3Request) -> Response:
     """DeleteBucket."""
-    asked.shelves.remove(asked.bucket)
+    asked.backend.remove(asked.bucket)
     return Response(status=204)
 
 
 def location(asked: S3Request) -> Response:
     """GetBucketLocation."""
-    asked.shelves.bucket(asked.bucket)
+    asked.backend.bucket(asked.bucket)
     return answer("LocationConstraint", REGION)
 
 
 def versioning(asked: S3Request) -> Response:
     """GetBucketVersioning, PutBucketVersioning."""
-    shelves = asked.shelves
-    bucket = shelves.bucket(asked.bucket)
+    backend = asked.backend
+    bucket = backend.bucket(asked.bucket)
     if asked.method == "GET":
         return answer("VersioningConfiguration", [("Status", bucket.versioning or None)])
     wanted = read_versioning(asked.document())
     if bucket.lock and wanted != "Enabled":
         raise S3Error("InvalidBucketState", "Where versions can be locked, all are kept")
-    shelves.set(bucket, "lock", versioning=wanted)
+    backend.set(bucket, "lock", versioning=wanted)
     return Response(status=200)
 
 
 def tagging(asked: S3Request) -> Response:
     """Tags of a bucket or an object: Get, Put, Delete."""
-    shelves = asked.shelves
+    backend = asked.backend
     if not asked.key:
-        bucket = shelves.bucket(asked.bucket)
+        bucket = backend.bucket(asked.bucket)
         if asked.method == "GET":
             if not bucket.tags:
                 raise S3Error("NoSuchTagSet", BucketName=asked.bucket)
             return _tags(bucket.tags)
-        shelves.set(bucket, tags=_read_tags(asked, MAX_BUCKET_TAGS))
+        backend.set(bucket, tags=_read_tags(asked, MAX_BUCKET_TAGS))
         return Response(status=204)
-    found = require_content(asked, shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
+    found = require_content(asked, backend.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
     if asked.method == "GET":
         return _tags(found.tags, version_header(found))
     tags = _read_tags(asked, MAX_OBJECT_TAGS)
-    shelves.describe(asked.bucket, found, lambda it: it.but(tags=tags))
+    backend.describe(asked.bucket, found, lambda it: it.but(tags=tags))
     return Response(status=200 if asked.method == "PUT" else 204, headers=version_header(found))
 
 
@@ -141,7 +141,7 @@ LACKING = {
 
 def lacking(asked: S3Request) -> Response:
     """Asked for, there is none; to set one is refused, not ignored."""
-    asked.shelves.bucket(asked.bucket)
+    asked.backend.bucket(asked.bucket)
     name = next(it for it in LACKING if it in asked.query)
     if asked.method == "GET":
         raise S3Error(LACKING[name], BucketName=asked.bucket)
@@ -160,7 +160,7 @@ FIXED: dict[str, tuple[str, list[tuple[str, Any]]]] = {
 
 def fixed(asked: S3Request) -> Response:
     """Asked for, they are told; to set one otherwise is refused."""
-    asked.shelves.bucket(asked.bucket)
+    asked.backend.bucket(asked.bucket)
     name = next(it for it in FIXED if it in asked.query)
     if asked.method == "GET":
         return answer(*FIXED[name])

@@ -57,7 +57,7 @@ def source(asked: S3Request) -> tuple[Source, Object]:
     if asked.headers.get(SOURCE_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{SOURCE_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
     access.need(asked, Right.READ, "GetObject", *named)
-    found = asked.shelves.object(*named)
+    found = asked.backend.object(*named)
     if not found.cid:
         raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker")
     check_key(found.seal, read_key(asked.headers, sse_c.OF_SOURCE))
@@ -125,7 +125,7 @@ def copy(asked: S3Request) -> Response:
     elif algorithm:
         new = new.but(sums=checksums_of(asked, found, None, [algorithm]), part_sums=[])
     new = new.but(key=asked.key, at=asked.node.stamp_ms())
-    written = asked.shelves.put(asked.bucket, new, write_check(headers, asked.key))
+    written = asked.backend.put(asked.bucket, new, write_check(headers, asked.key))
     return answer("CopyObjectResult", [
         ("LastModified", iso(written.at)), ("ETag", f'"{written.etag}"'), *checksums.elements_with_type(written.sums),
     ], {**version_header(written), **key_headers(key), **source_headers(found)})

@@ -27,13 +27,13 @@ Rule = Mapping[str, Any]
 
 def configuration(asked: S3Request) -> Response:
     """GetBucketCors, PutBucketCors, DeleteBucketCors."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.cors:
             raise S3Error("NoSuchCORSConfiguration", BucketName=asked.bucket)
         return answer("CORSConfiguration", [("CORSRule", _told(rule)) for rule in bucket.cors])
     rules = read_rules(asked.document()) if asked.method == "PUT" else []
-    asked.shelves.set(bucket, cors=rules)
+    asked.backend.set(bucket, cors=rules)
     return Response(status=200 if rules else 204)
 
 
@@ -41,7 +41,7 @@ def preflight(asked: S3Request) -> Response:
     """What a browser asks before a request that could change something."""
     if not asked.headers.get(ORIGIN) or asked.headers.get(METHOD) not in METHODS:
         raise S3Error("BadRequest", f"{ORIGIN} and {METHOD} say what is asked for")
-    rule = find(asked.shelves.bucket(asked.bucket).cors, asked.headers)
+    rule = find(asked.backend.bucket(asked.bucket).cors, asked.headers)
     if rule is None:
         raise S3Error("AccessForbidden", "CORSResponse: the bucket's rules do not allow this")
     return Response(status=200)  # with the headers that each answer gets
@@ -52,7 +52,7 @@ def headers(asked: S3Request) -> dict[str, str]:
     try:
         if ORIGIN not in asked.headers or not asked.bucket:
             return {}
-        rule = find(asked.shelves.bucket(asked.bucket).cors, {METHOD: asked.method, **asked.headers})
+        rule = find(asked.backend.bucket(asked.bucket).cors, {METHOD: asked.method, **asked.headers})
     except errors.P2pfsError:
         return {}  # the answer has told it
     if rule is None:

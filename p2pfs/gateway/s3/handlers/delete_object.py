@@ -32,18 +32,18 @@ class Removal(NamedTuple):
     wanted: DeleteConditions = ANYTHING
     may_bypass: bool = False
 
-    def apply(self, shelves: Backend, bucket: str) -> Object | None:
+    def apply(self, backend: Backend, bucket: str) -> Object | None:
         """Raises S3Error."""
         if self.version_id:
-            return shelves.delete_version(bucket, self.key, self.version_id, self.wanted, self.may_bypass)
-        return shelves.delete(bucket, self.key, self.wanted)
+            return backend.delete_version(bucket, self.key, self.version_id, self.wanted, self.may_bypass)
+        return backend.delete(bucket, self.key, self.wanted)
 
 
 def delete(asked: S3Request) -> Response:
     """DeleteObject."""
     names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
     wanted = DeleteConditions(*(asked.headers.get(name, "") for name in names))
-    found = _removal(asked, asked.key, named_version(asked.query), wanted).apply(asked.shelves, asked.bucket)
+    found = _removal(asked, asked.key, named_version(asked.query), wanted).apply(asked.backend, asked.bucket)
     headers = {} if found is None else version_header(found)
     if found is not None and not found.cid:
         headers["x-amz-delete-marker"] = "true"
@@ -67,7 +67,7 @@ def delete_many(asked: S3Request) -> Response:
         except S3Error as error:
             outcomes[number] = error
     try:
-        done = remove_all(asked.node, asked.shelves, asked.bucket, list(removals.values()))
+        done = remove_all(asked.node, asked.backend, asked.bucket, list(removals.values()))
         outcomes.update(zip(removals, done, strict=True))  # keeps what was committed before an error
     except errors.P2pfsError as error:
         if outcomes.keys().isdisjoint(removals):
@@ -88,27 +88,27 @@ def _result(entry: ObjectIdentifier, outcome: Outcome) -> tuple[str, Any]:
     return "Deleted", [*named, ("DeleteMarker", True), ("DeleteMarkerVersionId", outcome.version_id)]
 
 
-def remove_all(node: NodeClient, shelves: Backend, bucket: str, removals: Sequence[Removal]) -> Iterator[Outcome]:
+def remove_all(node: NodeClient, backend: Backend, bucket: str, removals: Sequence[Removal]) -> Iterator[Outcome]:
     """Apply removals in order, in as few transactions as the ledger's limits allow. Yields only committed outcomes.
 
     A transaction that conflicts is repeated in halves, so a key that others keep writing delays only itself.
     """
     while len(removals) > 1:
         transaction = Transaction(node)
-        staged = _stage(transaction, shelves, bucket, removals)
+        staged = _stage(transaction, backend, bucket, removals)
         if transaction.commit():
             yield from staged
         else:
             for half in (removals[: len(staged) // 2], removals[len(staged) // 2 : len(staged)]):
-                yield from remove_all(node, shelves, bucket, half)
+                yield from remove_all(node, backend, bucket, half)
         removals = removals[len(staged) :]
     for removal in removals:
-        yield _attempt(removal, shelves, bucket)
+        yield _attempt(removal, backend, bucket)
 
 
-def _stage(transaction: Transaction, shelves: Backend, bucket: str, removals: Sequence[Removal]) -> list[Outcome]:
+def _stage(transaction: Transaction, backend: Backend, bucket: str, removals: Sequence[Removal]) -> list[Outcome]:
     """The outcomes of the first removals, as many as fit."""
-    view, step = shelves.within(transaction), MAX_PLACES // 2
+    view, step = backend.within(transaction), MAX_PLACES // 2
     staged: list[Outcome] = []
     for at, removal in enumerate(removals):
         if transaction.is_full:
@@ -120,8 +120,8 @@ def _stage(transaction: Transaction, shelves: Backend, bucket: str, removals: Se
     return staged
 
 
-def _attempt(removal: Removal, shelves: Backend, bucket: str) -> Outcome:
+def _attempt(removal: Removal, backend: Backend, bucket: str) -> Outcome:
     try:
-        return removal.apply(shelves, bucket)
+        return removal.apply(backend, bucket)
     except S3Error as error:
         return error

@@ -33,13 +33,13 @@ _DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
 
 def configuration(asked: S3Request) -> Response:
     """GetBucketLifecycleConfiguration, Put, Delete."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.lifecycle:
             raise S3Error("NoSuchLifecycleConfiguration", BucketName=asked.bucket)
         return answer("LifecycleConfiguration", [("Rule", _told(rule)) for rule in bucket.lifecycle])
     rules = read_rules(asked.document()) if asked.method == "PUT" else []
-    asked.shelves.set(bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules])
+    asked.backend.set(bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules])
     return Response(status=200 if rules else 204)
 
 

@@ -29,7 +29,7 @@ def buckets(asked: S3Request) -> Response:
     wish = wish_buckets(asked.query)
     found, after = [], wish.marker
     is_here = asked.query.get("bucket-region", "") in ("", REGION)
-    while is_here and (some := asked.shelves.buckets(after)):
+    while is_here and (some := asked.backend.buckets(after)):
         found += [it for it in some if it.name.startswith(wish.prefix) and asked.only_bucket in ("", it.name)]
         after = some[-1].name
     shown = found[: wish.max_entries]
@@ -45,11 +45,11 @@ def buckets(asked: S3Request) -> Response:
 
 def objects(asked: S3Request) -> Response:
     """ListObjects, version 1 and 2."""
-    shelves, query = asked.shelves, asked.query
-    shelves.bucket(asked.bucket)
+    backend, query = asked.backend, asked.query
+    backend.bucket(asked.bucket)
     is_second = _choice(query, "list-type", "1", "2") == "2"
     wish = wish_v2(query) if is_second else wish_v1(query)
-    found = page(shelves.after(rows.OBJECT, asked.bucket), wish)
+    found = page(backend.after(rows.OBJECT, asked.bucket), wish)
     name = namer(query.get("encoding-type", ""))
     has_owner = _choice(query, "fetch-owner", "false", "true") == "true" or not is_second
     fields = head(asked, wish, found.is_truncated)

@@ -20,16 +20,16 @@ from p2pfs.gateway.s3.xml_documents import namer
 
 def listing(asked: S3Request) -> Response:
     """The uploads after a key, or after one of its uploads."""
-    shelves, query = asked.shelves, asked.query
-    shelves.bucket(asked.bucket)
+    backend, query = asked.backend, asked.query
+    backend.bucket(asked.bucket)
     name = namer(query.get("encoding-type", ""))
     most = min(whole(query.get("max-uploads") or str(PAGE), "max-uploads"), PAGE)
     wish = ListRequest(query.get("prefix", ""), query.get("delimiter", ""), query.get("key-marker", ""), most)
     marker, rest = query.get("upload-id-marker", ""), KeyEntries(wish.marker, [])
     if marker and wish.marker.startswith(wish.prefix) and not is_folded(wish.marker, wish):
-        later = shelves.uploads(asked.bucket, wish.marker, upload_number(marker))
+        later = backend.uploads(asked.bucket, wish.marker, upload_number(marker))
         rest = KeyEntries(wish.marker, list(islice(later, PAGE + 1)))
-    found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key, limit), limit)), wish)
+    found = page(lambda key, limit: list(islice(_keys_after(backend, asked.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, most)
     return answer("ListMultipartUploadsResult", [
         ("Bucket", asked.bucket), ("KeyMarker", name(wish.marker)), ("UploadIdMarker", marker),
@@ -45,12 +45,12 @@ def listing(asked: S3Request) -> Response:
     ])
 
 
-def _keys_after(shelves: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
+def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
     """The keys after one, each with its uploads."""
-    ask = shelves.after(rows.UPLOAD, bucket)
+    ask = backend.after(rows.UPLOAD, bucket)
     while found := ask(key, at_once):
         key, is_cut = found[-1].key, len(found) == at_once
         for name, some in groupby(found, lambda it: it.key):
-            yield KeyEntries(name, list(islice(shelves.uploads(bucket, name), PAGE + 1) if is_cut and name == key else some))
+            yield KeyEntries(name, list(islice(backend.uploads(bucket, name), PAGE + 1) if is_cut and name == key else some))
         if not is_cut:
             return

@@ -21,11 +21,11 @@ from p2pfs.gateway.s3.xml_documents import namer
 
 def listing(asked: S3Request) -> Response:
     """The versions after a key, or after one version of it."""
-    shelves, query = asked.shelves, asked.query
-    shelves.bucket(asked.bucket)
+    backend, query = asked.backend, asked.query
+    backend.bucket(asked.bucket)
     wish = wish_versions(query)
-    rest = _rest(shelves, asked.bucket, wish, query.get("version-id-marker", ""))
-    found = page(lambda key, limit: list(islice(_keys_after(shelves, asked.bucket, key, limit), limit)), wish)
+    rest = _rest(backend, asked.bucket, wish, query.get("version-id-marker", ""))
+    found = page(lambda key, limit: list(islice(_keys_after(backend, asked.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, wish.max_entries)
     name = namer(query.get("encoding-type", ""))
     fields = head(asked, wish, last is not None)
@@ -38,18 +38,18 @@ def listing(asked: S3Request) -> Response:
     return answer("ListVersionsResult", fields + common_prefixes(prefixes, name))
 
 
-def _rest(shelves: Backend, bucket: str, wish: ListRequest, version_id: str) -> KeyEntries:
+def _rest(backend: Backend, bucket: str, wish: ListRequest, version_id: str) -> KeyEntries:
     """What is left of the marker's key after one of its versions."""
     key = wish.marker
     if not version_id or not key.startswith(wish.prefix) or is_folded(key, wish):
         return KeyEntries(key, [], has_latest=False)
-    items, has_latest = shelves.history(bucket, key, shelves.id_of(bucket, key, version_id), PAGE + 1)
+    items, has_latest = backend.history(bucket, key, backend.id_of(bucket, key, version_id), PAGE + 1)
     return KeyEntries(key, items, has_latest)
 
 
-def _keys_after(shelves: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
+def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
     """The keys after one, each with what there is: rows of both kinds, side by side."""
-    newest, older = (shelves.after(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
+    newest, older = (backend.after(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
     while True:
         found = [ask(key, at_once) for ask in (newest, older)]
         ends = [some[-1].key for some in found if len(some) == at_once]
@@ -59,7 +59,7 @@ def _keys_after(shelves: Backend, bucket: str, key: str, at_once: int) -> Iterat
             if end is None or it.key <= end:
                 by_key.setdefault(it.key, []).append(it)
         if end is not None:  # the page of old ones may have ended in the middle of its versions
-            by_key[end] = [*by_key.get(end, []), *islice(shelves.versions(bucket, end), PAGE + 1)]
+            by_key[end] = [*by_key.get(end, []), *islice(backend.versions(bucket, end), PAGE + 1)]
         yield from (KeyEntries(it, by_key[it]) for it in sorted(by_key))
         if end is None:
             return

@@ -53,7 +53,7 @@ REPEATED = {
 def begin(asked: S3Request) -> Response:
     """CreateMultipartUpload."""
     described = describe(asked, asked.headers)
-    lock_documents.check_bucket(asked.shelves.bucket(asked.bucket), described.lock)
+    lock_documents.check_bucket(asked.backend.bucket(asked.bucket), described.lock)
     sums = part_checksums.declared(asked.headers)
     number, key = int.from_bytes(os.urandom(7), "big"), read_key(asked.headers)
     upload = described.but(
@@ -150,7 +150,7 @@ def complete(asked: S3Request) -> Response:
         return _tell_completed(asked, written)
     _check_repeated(asked, upload)
     parts = _chosen(chosen, {it.id: it for it in _parts(asked, place)})
-    shelves, check = asked.shelves, write_check(asked.headers, asked.key)
+    backend, check = asked.backend, write_check(asked.headers, asked.key)
     _check_size(asked.headers, sum(it.length for it in parts))
     sums, part_sums = part_checksums.verify(asked, upload, chosen, parts, _optional_key(asked, upload))
     sizes = rows.packed([it.length for it in parts])
@@ -163,14 +163,14 @@ def complete(asked: S3Request) -> Response:
         parts=sizes, sums=sums, part_sums=part_sums, upload=place.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )
-    written = shelves.put(asked.bucket, new, check)
+    written = backend.put(asked.bucket, new, check)
     _clear(asked, place)
     return _tell_completed(asked, written)
 
 
 def _completed(asked: S3Request) -> Object | None:
     """What the upload became: a client whose answer was lost asks again."""
-    _, (newest,) = asked.shelves.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))
+    _, (newest,) = asked.backend.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))
     is_it = newest is not None and newest.upload and upload_id(newest.upload) == asked.query["uploadId"]
     return newest if is_it else None
 
@@ -178,7 +178,7 @@ def _completed(asked: S3Request) -> Object | None:
 def _tell_completed(asked: S3Request, written: Object) -> Response:
     path = quote(asked.key if asked.address.is_by_host else f"{asked.bucket}/{asked.key}")
     return answer("CompleteMultipartUploadResult", [
-        ("Location", f"{asked.request.scheme}://{asked.headers.get('host', '')}/{path}"), ("Bucket", asked.bucket),
+        ("Location", f"{asked.wsgi.scheme}://{asked.headers.get('host', '')}/{path}"), ("Bucket", asked.bucket),
         ("Key", asked.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
     ], version_header(written))
 
@@ -280,7 +280,7 @@ def _find(asked: S3Request) -> tuple[RowKey, Object]:
     """The upload that a request names. Raises S3Error NoSuchUpload."""
     text = asked.query.get("uploadId", "")
     place = _upload_place(asked, upload_number(text))
-    _, (found,) = asked.shelves.bucket_and(asked.bucket, place)
+    _, (found,) = asked.backend.bucket_and(asked.bucket, place)
     if found is None:
         raise S3Error("NoSuchUpload", UploadId=text)
     return place, found

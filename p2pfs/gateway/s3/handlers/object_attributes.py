@@ -21,7 +21,7 @@ MAX_PARTS = 1000
 
 def attributes(asked: S3Request) -> Response:
     """Those that the client names."""
-    found = asked.shelves.object(asked.bucket, asked.key, named_version(asked.query))
+    found = asked.backend.object(asked.bucket, asked.key, named_version(asked.query))
     require_content(asked, found)
     check_key(found.seal, read_key(asked.headers))
     known: dict[str, Any] = {

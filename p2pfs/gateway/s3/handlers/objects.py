@@ -51,21 +51,21 @@ _BLANK = Object("", 0, 0, 0)
 
 def put(asked: S3Request) -> Response:
     """PutObject."""
-    shelves, check = asked.shelves, write_check(asked.headers, asked.key)
+    backend, check = asked.backend, write_check(asked.headers, asked.key)
     described, key = describe(asked, asked.headers), read_key(asked.headers)
     payload = asked.payload("MD5")
     check_length(asked.headers, payload)
     if check is None:
-        shelves.seen(asked.bucket)  # before a long body is read in vain
+        backend.seen(asked.bucket)  # before a long body is read in vain
     else:
-        check(shelves.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))[1][0])
+        check(backend.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))[1][0])
     content = None
     if key is None and 0 < (payload.size or 0) <= MAX_SMALL:
         content = Upload(asked.body, content=payload).whole()
         kept = _checked(described.but(size=len(content)), payload)
     else:
         kept = keep(asked, payload, described, key)
-    written = shelves.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), check, content)
+    written = backend.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), check, content)
     return Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **key_headers(key),
     })
@@ -112,7 +112,7 @@ def describe(asked: S3Request, headers: Mapping[str, str]) -> Object:
     refuse_encryption(headers)
     acl = acls.of_headers(headers)
     if acl:
-        access.opening(asked, asked.shelves.bucket(asked.bucket), acl)
+        access.opening(asked, asked.backend.bucket(asked.bucket), acl)
     kept = {name: check_value(name, headers.get(key, "")) for key, name in KEPT_HEADERS.items()}
     kept["Content-Encoding"] = kept_encoding(headers)
     return _BLANK.but(
@@ -170,9 +170,9 @@ def get(asked: S3Request) -> Response:
     if ENCRYPTION in asked.headers:
         raise S3Error("InvalidArgument", f"{ENCRYPTION} is for requests that write", ArgumentName=ENCRYPTION)
     if version_id := query.get("versionId", ""):
-        found, data = asked.shelves.object(asked.bucket, asked.key, version_id), None
+        found, data = asked.backend.object(asked.bucket, asked.key, version_id), None
     else:
-        found, data = asked.shelves.read(asked.bucket, asked.key, asked.method == "GET")
+        found, data = asked.backend.read(asked.bucket, asked.key, asked.method == "GET")
     found = access.redact(asked, require_content(asked, found))
     key = read_key(asked.headers)
     check_key(found.seal, key)

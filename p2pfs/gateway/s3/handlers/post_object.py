@@ -70,10 +70,10 @@ def post(asked: S3Request) -> Response:
         raise S3Error("InvalidArgument", "The form names another bucket than its URL", ArgumentName="bucket")
     redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
     described, key = describe(asked, asked.headers), read_key(asked.headers)
-    asked.shelves.bucket(asked.bucket)
+    asked.backend.bucket(asked.bucket)
     sums = {name: value for name, value in asked.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
     kept = keep(asked, Payload(_Limited(asked.form, limits), sums, None, ("MD5",)), described, key)
-    written = asked.shelves.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), lambda newest: None)
+    written = asked.backend.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), lambda newest: None)
     return _respond(asked, written, redirect, fields.get("success_action_status", ""))
 
 
@@ -139,7 +139,7 @@ def _condition(it: Any) -> tuple[str, Any, Any]:
 
 
 def _respond(asked: S3Request, written: Object, redirect: str, status: str) -> Response:
-    bucket_url = f"{asked.request.scheme}://{asked.headers.get('host', '')}{asked.path.rstrip('/')}"
+    bucket_url = f"{asked.wsgi.scheme}://{asked.headers.get('host', '')}{asked.path.rstrip('/')}"
     etag, location = written.validators["ETag"], f"{bucket_url}/{quote(asked.key)}"
     headers = {"ETag": etag, "Location": location, **version_header(written)}
     if redirect:

@@ -16,7 +16,7 @@ from p2pfs.gateway.s3.rows import Object
 
 def configuration(asked: S3Request) -> Response:
     """GetObjectLockConfiguration, PutObjectLockConfiguration."""
-    bucket = asked.shelves.bucket(asked.bucket)
+    bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.lock:
             raise S3Error("ObjectLockConfigurationNotFoundError", BucketName=asked.bucket)
@@ -26,7 +26,7 @@ def configuration(asked: S3Request) -> Response:
         ])
     if bucket.versioning != "Enabled":
         raise S3Error("InvalidBucketState", "Versioning must be 'Enabled' on the bucket to apply Object Lock")
-    asked.shelves.set(bucket, "versioning", lock=lock_documents.read_configuration(asked.document()))
+    asked.backend.set(bucket, "versioning", lock=lock_documents.read_configuration(asked.document()))
     return Response(status=200)
 
 
@@ -48,7 +48,7 @@ def retention(asked: S3Request) -> Response:
             raise lock_documents.denied("The retention of this version can only be made longer", now_ms)
         return it.but(lock={**_only(it.lock, "hold"), **wanted})
 
-    asked.shelves.describe(asked.bucket, found, change)
+    asked.backend.describe(asked.bucket, found, change)
     return Response(status=200)
 
 
@@ -58,7 +58,7 @@ def legal_hold(asked: S3Request) -> Response:
     if asked.method == "GET":
         return answer("LegalHold", [("Status", "ON" if found.lock.get("hold") else "OFF")])
     wanted = lock_documents.read_hold(asked.document())
-    asked.shelves.describe(
+    asked.backend.describe(
         asked.bucket, found, lambda it: it.but(lock={**_only(it.lock, "mode", "until"), **wanted})
     )
     return Response(status=200)
@@ -66,8 +66,8 @@ def legal_hold(asked: S3Request) -> Response:
 
 def _lockable(asked: S3Request) -> Object:
     """The version that is meant, where versions can be locked. Raises S3Error."""
-    lock_documents.check_bucket(asked.shelves.bucket(asked.bucket), {"hold": True})
-    return require_content(asked, asked.shelves.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
+    lock_documents.check_bucket(asked.backend.bucket(asked.bucket), {"hold": True})
+    return require_content(asked, asked.backend.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
 
 
 def _only(lock: dict[str, Any], *names: str) -> dict[str, Any]:

@@ -98,7 +98,7 @@ class Table:
 @example([("versioning", "Enabled"), ("put", "a"), ("versioning", "Suspended"), ("delete", "a"), ("put", "a")])
 def test_the_door_would_write_the_same(steps: list[tuple[str, str]]) -> None:
     door, node = Table(), Table()
-    shelves, time_ms = Backend(cast(NodeClient, door)), count(1000)
+    backend, time_ms = Backend(cast(NodeClient, door)), count(1000)
     with pytest.MonkeyPatch.context() as patch:
         for table in (door, node):
             table.write([(RowKey(BUCKET, "", NAME), '{"at":1}')])
@@ -112,11 +112,11 @@ def test_the_door_would_write_the_same(steps: list[tuple[str, str]]) -> None:
             bucket, newest = node.found[RowKey(BUCKET, "", NAME)], node.found.get(RowKey(OBJECT, NAME, word))
             older = functools.partial(node.after, RowKey(VERSION, NAME, word, -(2**63)), word + "\0")
             if what == "put":
-                shelves.put(NAME, Object(word, 0, now, 0, cid="c", size=3, meta={"m": "x"}), lambda _: None)
+                backend.put(NAME, Object(word, 0, now, 0, cid="c", size=3, meta={"m": "x"}), lambda _: None)
                 value = {"at": now, "cid": "c", "size": 3, "replicas": 1, "meta": {"m": "x"}}
                 node.write(buckets.written(bucket, word, newest, older, value))
             elif newest is not None:
-                shelves.delete(NAME, word)
+                backend.delete(NAME, word)
                 node.write(buckets.removed(bucket, word, newest, older, now))
     shown = [{place: {**value, "replicas": 1} for place, value in table.values.items()} for table in (door, node)]
     assert shown[0] == shown[1]
@@ -127,36 +127,36 @@ def test_the_door_would_write_the_same(steps: list[tuple[str, str]]) -> None:
 def test_a_write_costs_the_same_however_many_versions_there_are() -> None:
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    shelves = Backend(cast(NodeClient, table))
-    made = [shelves.put(NAME, Object("a", 0, now, 0, cid="c"), lambda _: None) for now in range(1, 300)]
+    backend = Backend(cast(NodeClient, table))
+    made = [backend.put(NAME, Object("a", 0, now, 0, cid="c"), lambda _: None) for now in range(1, 300)]
     table.read = 0
-    shelves.put(NAME, Object("a", 0, 300, 0, cid="c"), lambda _: None)
-    gone = shelves.delete_version(NAME, "a", made[150].version_id)
+    backend.put(NAME, Object("a", 0, 300, 0, cid="c"), lambda _: None)
+    gone = backend.delete_version(NAME, "a", made[150].version_id)
     assert gone is not None and gone.id == made[150].id
-    shelves.delete(NAME, "a")
+    backend.delete(NAME, "a")
     assert table.read < 20
 
 
 def test_the_next_older_version_is_the_newest_when_that_goes() -> None:
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    shelves = Backend(cast(NodeClient, table))
+    backend = Backend(cast(NodeClient, table))
     first, second, third = (
-        shelves.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
+        backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)
     )
     with pytest.raises(S3Error, match="PreconditionFailed"):
-        shelves.delete(NAME, "a", DeleteConditions(size="17"))
-    assert shelves.delete(NAME, "never there", DeleteConditions(size="17")) is None
-    mark = shelves.delete(NAME, "a")
+        backend.delete(NAME, "a", DeleteConditions(size="17"))
+    assert backend.delete(NAME, "never there", DeleteConditions(size="17")) is None
+    mark = backend.delete(NAME, "a")
     assert mark is not None
-    shelves.delete_version(NAME, "a", second)
+    backend.delete_version(NAME, "a", second)
     with pytest.raises(S3Error):
-        shelves.object(NAME, "a")
-    shelves.delete_version(NAME, "a", mark.version_id)
-    assert shelves.object(NAME, "a").cid == "c3"
-    shelves.delete_version(NAME, "a", third)
-    assert shelves.object(NAME, "a").cid == "c1"
-    shelves.delete_version(NAME, "a", first)
+        backend.object(NAME, "a")
+    backend.delete_version(NAME, "a", mark.version_id)
+    assert backend.object(NAME, "a").cid == "c3"
+    backend.delete_version(NAME, "a", third)
+    assert backend.object(NAME, "a").cid == "c1"
+    backend.delete_version(NAME, "a", first)
     assert not [place for place in table.found if place.key == "a"]
 
 
@@ -183,51 +183,51 @@ def test_two_who_remove_versions_at_once(mine: int, other: int, left: int) -> No
     """Version 4 is a mark where it is asked for."""
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    shelves = Backend(cast(NodeClient, table))
-    made = {now: shelves.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)}
+    backend = Backend(cast(NodeClient, table))
+    made = {now: backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)}
     if 4 in (mine, other):
-        mark = shelves.delete(NAME, "a")
+        mark = backend.delete(NAME, "a")
         assert mark is not None
         made[4] = mark.version_id
-    table.rival = lambda: shelves.delete_version(NAME, "a", made[other])
-    shelves.delete_version(NAME, "a", made[mine])
-    assert shelves.object(NAME, "a").cid == f"c{left}"
+    table.rival = lambda: backend.delete_version(NAME, "a", made[other])
+    backend.delete_version(NAME, "a", made[mine])
+    assert backend.object(NAME, "a").cid == f"c{left}"
     assert len([place for place in table.found if place.key == "a"]) == len(made) - 2
 
 
 def test_a_version_that_becomes_the_newest_meanwhile_is_found() -> None:
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    shelves = Backend(cast(NodeClient, table))
-    ids = [shelves.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)]
-    table.early_rival = lambda: shelves.delete_version(NAME, "a", ids[2])
-    assert shelves.object(NAME, "a", ids[1]).cid == "c2"
-    shelves.put(NAME, Object("a", 0, 4, 0, cid="c4"), None)
-    table.early_rival = lambda: shelves.delete_version(NAME, "a", shelves.object(NAME, "a").version_id)
-    shelves.delete_version(NAME, "a", ids[1])
-    assert shelves.object(NAME, "a").cid == "c1"
+    backend = Backend(cast(NodeClient, table))
+    ids = [backend.put(NAME, Object("a", 0, now, 0, cid=f"c{now}"), None).version_id for now in (1, 2, 3)]
+    table.early_rival = lambda: backend.delete_version(NAME, "a", ids[2])
+    assert backend.object(NAME, "a", ids[1]).cid == "c2"
+    backend.put(NAME, Object("a", 0, 4, 0, cid="c4"), None)
+    table.early_rival = lambda: backend.delete_version(NAME, "a", backend.object(NAME, "a").version_id)
+    backend.delete_version(NAME, "a", ids[1])
+    assert backend.object(NAME, "a").cid == "c1"
 
 
 def test_of_two_marks_the_last_to_go_uncovers_what_they_hid() -> None:
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
-    shelves = Backend(cast(NodeClient, table))
-    shelves.put(NAME, Object("a", 0, 1, 0, cid="c"), None)
+    backend = Backend(cast(NodeClient, table))
+    backend.put(NAME, Object("a", 0, 1, 0, cid="c"), None)
     for first in (0, 1):
-        marks = [mark.version_id for mark in (shelves.delete(NAME, "a"), shelves.delete(NAME, "a")) if mark is not None]
-        table.rival = lambda marks=marks, first=first: shelves.delete_version(NAME, "a", marks[first])  # type: ignore[misc]
-        shelves.delete_version(NAME, "a", marks[1 - first])
-        assert shelves.object(NAME, "a").cid == "c"
+        marks = [mark.version_id for mark in (backend.delete(NAME, "a"), backend.delete(NAME, "a")) if mark is not None]
+        table.rival = lambda marks=marks, first=first: backend.delete_version(NAME, "a", marks[first])  # type: ignore[misc]
+        backend.delete_version(NAME, "a", marks[1 - first])
+        assert backend.object(NAME, "a").cid == "c"
 
 
 def test_two_who_set_something_of_a_bucket_at_once() -> None:
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1}))])
-    shelves = Backend(cast(NodeClient, table))
-    bucket = shelves.bucket(NAME)
-    table.rival = lambda: shelves.set(bucket, versioning="Suspended")
-    shelves.set(bucket, tags={"a": "b"})
-    assert shelves.bucket(NAME) == replace(bucket, seq=3, versioning="Suspended", tags={"a": "b"})
-    table.rival = lambda: shelves.set(shelves.bucket(NAME), versioning="Enabled")
+    backend = Backend(cast(NodeClient, table))
+    bucket = backend.bucket(NAME)
+    table.rival = lambda: backend.set(bucket, versioning="Suspended")
+    backend.set(bucket, tags={"a": "b"})
+    assert backend.bucket(NAME) == replace(bucket, seq=3, versioning="Suspended", tags={"a": "b"})
+    table.rival = lambda: backend.set(backend.bucket(NAME), versioning="Enabled")
     with pytest.raises(S3Error, match="OperationAborted"):
-        shelves.set(shelves.bucket(NAME), "versioning", lock={"is_on": True})
+        backend.set(backend.bucket(NAME), "versioning", lock={"is_on": True})

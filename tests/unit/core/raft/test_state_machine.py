@@ -43,13 +43,13 @@ def keeper(saved: Saved, now_s: float = 0.0) -> Raft:
     return Raft(A, saved, TIMING, random.Random(1), now_s)
 
 
-def clerk(saved: Saved = Saved(level=VOTERS)) -> Raft:  # noqa: B008
+def leader(saved: Saved = Saved(level=VOTERS)) -> Raft:  # noqa: B008
     """`A`, which B voted for; its clock is at 10 s."""
     one = keeper(saved)
     one.tick(10.0)
     one.receive(10.0, B, VoteResponse(saved.term + 1, True, is_trial=True))
     synced(one, one.receive(10.0, B, VoteResponse(saved.term + 1, True)))
-    assert one.is_clerk
+    assert one.is_leader
     return one
 
 
@@ -85,7 +85,7 @@ def test_who_has_a_longer_log_gives_no_vote() -> None:
 
 
 @pytest.mark.parametrize("is_trial", [False, True])
-def test_who_counts_on_its_clerk_votes_for_nobody_else(is_trial: bool) -> None:
+def test_who_counts_on_its_leader_votes_for_nobody_else(is_trial: bool) -> None:
     one = keeper(Saved(level=VOTERS))
     one.receive(5.0, B, AppendEntries(1, Position(0, 0), (), 0, 5.0))
     assert votes(one.receive(6.9, C, RequestVote(2, Position(9, 1), is_trial))) == [False]
@@ -93,18 +93,18 @@ def test_who_counts_on_its_clerk_votes_for_nobody_else(is_trial: bool) -> None:
     assert votes(one.receive(7.1, C, RequestVote(2, Position(9, 1), is_trial))) == [True]
 
 
-def test_who_started_just_now_may_have_counted_on_a_clerk() -> None:
+def test_who_started_just_now_may_have_counted_on_a_leader() -> None:
     assert votes(keeper(Saved(level=VOTERS)).receive(1.9, C, RequestVote(2, Position(9, 1)))) == [False]
 
 
-def test_a_keeper_without_others_is_clerk_at_once() -> None:
+def test_a_keeper_without_others_is_leader_at_once() -> None:
     one = keeper(founded(A))
     assert synced(one, one.tick(0.0), 0.0).apply and one.reading(0.0) == 1
     assert [entry.seq for entry in synced(one, one.propose(0.1, [b"x", b"y"]), 0.1).apply] == [2, 3]
 
 
 def test_a_leader_counts_itself_only_after_its_own_sync() -> None:
-    one = clerk()
+    one = leader()
     answer(one, B, 1)
     step = one.propose(10.0, [b"x"])
     assert not answer(one, B, 2).apply and one.reading(10.0) == 1, "it is on one of three disks"
@@ -113,13 +113,13 @@ def test_a_leader_counts_itself_only_after_its_own_sync() -> None:
 
 
 def test_a_transfer_takes_no_changes_and_waits_until_the_follower_has_the_log() -> None:
-    one = clerk()
+    one = leader()
     answer(one, B, 1)
     assert (C, TimeoutNow(1)) not in one.transfer(10.0, C).messages
     with pytest.raises(NotLeader):
         one.propose(10.0, [b"x"])
-    assert (C, TimeoutNow(1)) in answer(one, C, 1).messages and not one.is_clerk
-    other = clerk()
+    assert (C, TimeoutNow(1)) in answer(one, C, 1).messages and not one.is_leader
+    other = leader()
     other.transfer(10.0, C)
     answer(other, B, 1, 12.1, 12.1)
     assert other.propose(12.1, [b"x"]).write, "C did not come in time"
@@ -127,14 +127,14 @@ def test_a_transfer_takes_no_changes_and_waits_until_the_follower_has_the_log() 
 
 @pytest.mark.parametrize(("mine", "theirs", "hands_over"), [(500, 5, True), (500, 400, False), (100, 1, False)])
 def test_a_leader_with_a_slow_disk_hands_over_to_a_fast_one(mine: int, theirs: int, hands_over: bool) -> None:
-    one = clerk()
+    one = leader()
     one.flush_ms = mine
     one.receive(14.0, B, AppendResponse(1, True, 1, 14.0, flush_ms=theirs))
     assert ((B, TimeoutNow(1)) in one.tick(14.0).messages) == hands_over
 
 
-def test_a_clerk_that_stops_names_an_heir_whom_the_others_follow_at_once() -> None:
-    one = clerk()
+def test_a_leader_that_stops_names_an_heir_whom_the_others_follow_at_once() -> None:
+    one = leader()
     answer(one, B, 1)
     step = one.resign(10.1)
     assert (B, TimeoutNow(1)) in step.messages and one.reading(10.1) is None
@@ -147,20 +147,20 @@ def test_a_clerk_that_stops_names_an_heir_whom_the_others_follow_at_once() -> No
 
 def test_entries_of_older_terms_are_committed_by_one_of_this_term_only() -> None:
     """Figure 3.7 of the dissertation: a majority has the old entry, and another clerk could still replace it."""
-    one = clerk(Saved(term=2, level=VOTERS, entries=(LogEntry(1, 2, b"old"),)))
+    one = leader(Saved(term=2, level=VOTERS, entries=(LogEntry(1, 2, b"old"),)))
     assert not answer(one, B, 1).apply
     assert [entry.seq for entry in answer(one, B, 2).apply] == [1, 2]
 
 
-def test_the_lease_counts_from_when_the_clerk_sent_and_ends_before_the_others_patience() -> None:
-    one = clerk()
+def test_the_lease_counts_from_when_the_leader_sent_and_ends_before_the_others_patience() -> None:
+    one = leader()
     one.receive(10.0, B, AppendResponse(1, False, 0, 10.0))
     assert one.reading(10.0) is None, "nothing of its term is committed yet"
     answer(one, B, 1, sent_s=10.0, now_s=11.5)
     assert one.reading(11.6) == 1
     assert one.reading(10.0 + TIMING.patience_s / 1.05) is None
     one.tick(16.0)
-    assert not one.is_clerk, "nobody has answered for long"
+    assert not one.is_leader, "nobody has answered for long"
     with pytest.raises(NotLeader):
         one.propose(16.0, [b"x"])
 
@@ -217,7 +217,7 @@ def test_acknowledged_entries_beyond_a_page_stay_if_they_go_on_from_it(term: int
 # --- who votes ---------------------------------------------------------------------------------------
 
 def test_a_new_keeper_votes_once_it_is_level_and_the_change_before_is_settled() -> None:
-    one = clerk()
+    one = leader()
     answer(one, B, 1)
     one.seat(10.1, [A, B, C, D])
     assert one.voters == (A, B, C)
@@ -301,7 +301,7 @@ def asks(step: Step) -> dict[str, int]:
 def test_a_survivor_goes_on_with_all_that_it_has() -> None:
     one = survivor(Saved(3, B, VOTERS, (LogEntry(1, 3, b"x"),)))
     assert [entry.body for entry in synced(one, one.tick(10.0)).apply] == [b"x", b""] and one.voters == (A,)
-    assert one.term % ERA == 0 and one.is_clerk
+    assert one.term % ERA == 0 and one.is_leader
 
 
 def test_survivors_go_on_when_every_member_that_is_left_votes() -> None:
@@ -316,13 +316,13 @@ def test_survivors_go_on_when_every_member_that_is_left_votes() -> None:
 def test_nobody_goes_on_while_somebody_is_away() -> None:
     one = survivor(Saved(level=VOTERS))
     one.is_complete = False
-    assert one.is_stuck and not one.tick(10.0).messages and not one.is_clerk
+    assert one.is_stuck and not one.tick(10.0).messages and not one.is_leader
 
 
-def test_who_comes_back_is_no_clerk_once_it_hears_that_others_went_on() -> None:
-    one = clerk()
+def test_who_comes_back_is_no_leader_once_it_hears_that_others_went_on() -> None:
+    one = leader()
     one.receive(10.1, D, VoteResponse(5 * ERA, False, is_trial=True))
-    assert not one.is_clerk and one.is_stuck
+    assert not one.is_leader and one.is_stuck
     assert not one.tick(20.0).messages, "a majority of the old keepers is not enough any more"
 
 
@@ -363,9 +363,9 @@ def test_a_follower_gives_up_what_its_leader_does_not_have(append: AppendEntries
 def test_a_term_with_two_leaders_ends() -> None:
     step = keeper(Saved(2, "", APPLIED)).receive(5.0, B, AppendEntries(2, Position(7, 2), (), 7, 0.0, before_hash=71, first=5))
     assert not step.superseded_by and step.messages[0][1][:2] == (3, False)
-    one = clerk()
+    one = leader()
     one.receive(10.0, B, AppendResponse(1, True, 1, 10.0, applied=9))
-    assert not one.is_clerk, "it was rolled back within its own term"
+    assert not one.is_leader, "it was rolled back within its own term"
 
 
 def test_pages_of_another_history_are_not_mixed_in() -> None:
@@ -396,7 +396,7 @@ def test_the_first_entry_reports_what_a_majority_may_have_lost(voters: str, part
     for is_trial in (True, False):
         for id, term in asks(step).items():
             step = one.receive(10.0, id, VoteResponse(term, True, is_trial, id[0] in partial))
-    assert one.is_clerk and step.write.entries[0].body == reported
+    assert one.is_leader and step.write.entries[0].body == reported
 
 
 def test_a_sole_voter_that_was_restored_gives_way_to_the_group_that_it_had_founded() -> None:

@@ -436,7 +436,7 @@ def test_ten_thousand_ghosts_are_words_and_take_no_place() -> None:
     assert {one.id for one in membership.snapshot()} == {"me", "a", "evil"}
     assert {one.id for one in membership.owners_candidates(0.0, 600)} == {"me", "a", "evil"}
     assert membership.updates(100, "a") == []
-    assert len(membership._hearsay) == SwimTiming().max_members
+    assert len(membership._unconfirmed) == SwimTiming().max_members
     assert membership.left_out == 0, "the table itself has room"
     assert len(membership.unmet()) == SwimTiming().max_members
     assert [change.new for change in membership.merge(0.0, [row("new")], "new")] == ["alive"], "it came itself"
@@ -456,7 +456,7 @@ def test_who_was_told_of_and_answers_is_a_member() -> None:
             assert membership.indirect_failed(0.1, "ghost") == []
     assert membership.next_stranger(0.2) is None
     assert {one.id for one in membership.members()} == {"me", "a", "new"}
-    assert len(membership._hearsay) == 0
+    assert len(membership._unconfirmed) == 0
     assert [told.row.id for told in membership.unmet()] == ["ghost"], "it may exist: nothing is collected meanwhile"
     membership.merge(500.0, [row("ghost")], "a")
     membership.next_stranger(500.0)
@@ -513,7 +513,7 @@ def test_a_stall_loses_no_place_on_the_list() -> None:
     membership.next_stranger(0.0)
     membership.tick(100.0)
     membership.indirect_failed(100.0, "new")
-    assert len(membership._hearsay) == 0
+    assert len(membership._unconfirmed) == 0
 
 
 def test_the_dead_that_were_never_met_fill_a_half_and_own_nothing() -> None:

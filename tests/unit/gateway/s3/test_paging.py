@@ -112,7 +112,7 @@ def test_what_requests_ask_for() -> None:
     {"max-keys": "-1"}, {"max-keys": "many"}, {"max-keys": "²"},
     {"continuation-token": "bWFkZSB1cA=="}, {"continuation-token": "é"}, {"continuation-token": token("a")[:-4]},
 ])
-def test_what_cannot_be_asked_for(query: dict[str, str]) -> None:
+def test_what_cannot_be_request_for(query: dict[str, str]) -> None:
     with pytest.raises(S3Error, match="InvalidArgument"):
         wish_v2(query)
 

@@ -41,17 +41,17 @@ class Ledger:
         self.set_versioning(versioning)
 
     @property
-    def shelves(self) -> Backend:
+    def backend(self) -> Backend:
         return Backend(cast(NodeClient, self))
 
     def set_versioning(self, versioning: str) -> None:
         self.change(Change(((bucket_place("b"), json.dumps({"at": 1, "versioning": versioning, "lock": {"a": 1}})),)))
 
     def put(self, key: str, **fields: Any) -> Object:
-        return self.shelves.put("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
+        return self.backend.put("b", Object(key, 0, self.seq, 0, cid="c", size=1, **fields), lambda _: None)
 
     def remove(self, removals: list[Removal]) -> list[object]:
-        return list(map(brief, remove_all(cast(NodeClient, self), self.shelves, "b", removals)))
+        return list(map(brief, remove_all(cast(NodeClient, self), self.backend, "b", removals)))
 
     def values(self) -> dict[RowKey, str | None]:
         return {place: row.value for place, row in self.found.items() if place.bucket}
@@ -104,7 +104,7 @@ def filled(steps: list[tuple[str, str]]) -> tuple[Ledger, list[tuple[str, str]]]
         if step[0].isupper():
             ledger.set_versioning(step)
         elif step == "delete":
-            names += [(key, marker.version_id)] if (marker := ledger.shelves.delete("b", key)) else []
+            names += [(key, marker.version_id)] if (marker := ledger.backend.delete("b", key)) else []
         else:
             names.append((key, ledger.put(key, lock={"hold": True} if step == "hold" else {}).version_id))
     return ledger, names
@@ -144,13 +144,13 @@ def test_a_lock_or_a_write_that_comes_before_the_commit_counts() -> None:
     made = [ledger.put(key) for key in "abcd"]
 
     def interfere() -> None:
-        ledger.shelves.describe("b", made[0], lambda it: it.but(lock={"hold": True}))
+        ledger.backend.describe("b", made[0], lambda it: it.but(lock={"hold": True}))
         ledger.put("c", etag="new")
 
     ledger.before_change = interfere
     assert ledger.remove([Removal(it.key, it.version_id) for it in made])[0] == "AccessDenied"
     assert sorted(place[::2] for place in ledger.values()) == [("object", "a"), ("object", "c")]
-    assert ledger.shelves.object("b", "c").etag == "new"
+    assert ledger.backend.object("b", "c").etag == "new"
 
 
 def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -170,11 +170,11 @@ def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monke
     monkeypatch.setattr(delete_object, "MAX_PLACES", 2)
     monkeypatch.setattr(transaction.Transaction, "prefetch", write_first)
     ledger.remove([Removal(it.key, it.version_id) for it in (first, third)])
-    assert ledger.shelves.object("b", "z").etag == "second"
+    assert ledger.backend.object("b", "z").etag == "second"
 
 
 def list_versions(ledger: Ledger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
-    asked = SimpleNamespace(shelves=ledger.shelves, bucket="b", query=query, headers={})
+    asked = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={})
     page = ElementTree.fromstring(cast(bytes, handlers_list_versions.listing(cast(S3Request, asked)).content))
     found = [it for it in page if it.tag in (NS + "Version", NS + "DeleteMarker")]
     return [(it.findtext(NS + "Key", ""), it.findtext(NS + "VersionId", "")) for it in found], page

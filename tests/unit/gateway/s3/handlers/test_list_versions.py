@@ -48,9 +48,9 @@ class Shelves:
         return 1 if version_id == rows.NULL else int(version_id, 16)
 
 
-def ask(shelves: Shelves, **query: str) -> ElementTree.Element:
+def ask(backend: Shelves, **query: str) -> ElementTree.Element:
     words = {name.replace("_", "-"): text for name, text in query.items()}
-    asked = SimpleNamespace(shelves=shelves, bucket="b", query=words, headers={})
+    asked = SimpleNamespace(backend=backend, bucket="b", query=words, headers={})
     return ElementTree.fromstring(cast(bytes, list_versions.listing(cast(S3Request, asked)).content))
 
 
@@ -68,10 +68,10 @@ KEYS = st.dictionaries(st.text("a/b", min_size=1, max_size=3), st.integers(1, 7)
 def test_pages_together_are_all_of_it(counts: dict[str, int], most: int, delimiter: str, prefix: str) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(list_versions, "PAGE", 5)  # as many as `most` may be
-        shelves, found = Shelves(counts), []
+        backend, found = Shelves(counts), []
         wish: dict[str, Any] = {"delimiter": delimiter, "prefix": prefix, "max_keys": str(most)}
         while True:
-            page = ask(shelves, **wish)
+            page = ask(backend, **wish)
             rows_of_it = shown(page)
             assert len(rows_of_it) <= most
             found += rows_of_it
@@ -89,13 +89,13 @@ def test_pages_together_are_all_of_it(counts: dict[str, int], most: int, delimit
         if delimiter and slash:
             folded.add(("", "", "", prefix + head + slash))
         else:
-            ids = [it.version_id for it in shelves.kept[key]]
+            ids = [it.version_id for it in backend.kept[key]]
             wanted += [(key, id, "true" if not number else "false", "") for number, id in enumerate(ids)]
     assert sorted(found) == sorted([*wanted, *folded])
     assert [it for it in found if it[0]] == wanted, "in order"
 
 
 def test_it_goes_on_after_the_null_version_and_after_a_key_alone() -> None:
-    shelves = Shelves({"a": 3, "b": 1})
-    assert [it[:2] for it in shown(ask(shelves, key_marker="a", version_id_marker="null"))] == [("b", "null")]
-    assert [it[0] for it in shown(ask(shelves, key_marker="a"))] == ["b"]
+    backend = Shelves({"a": 3, "b": 1})
+    assert [it[:2] for it in shown(ask(backend, key_marker="a", version_id_marker="null"))] == [("b", "null")]
+    assert [it[0] for it in shown(ask(backend, key_marker="a"))] == ["b"]
