@@ -1,6 +1,7 @@
 """What setup.cfg asks for: do the oldest versions work, and is anything known against those that pip takes today?
 
-    python -m devtools.dependencies lowest [PYTEST ARGUMENT...]   `make lowest`: the fast tests but for those of clusters
+    python -m devtools.dependencies lowest [PYTEST ARGUMENT...]   `make lowest`: the fast tests but for those of
+    clusters
     python -m devtools.dependencies audit                         `make audit-deps`: pip-audit, by PyPI's advisories
 
 Each works in an environment of its own below .deps.

@@ -24,7 +24,9 @@ def is_current(name: str) -> bool:
 
 def main() -> None:
     """Write what has changed."""
-    files = {f"man/{name}": man_pages.head(name) + man_pages.body(name) for name in man_pages.PAGES if not is_current(name)}
+    files = {
+        f"man/{name}": man_pages.head(name) + man_pages.body(name) for name in man_pages.PAGES if not is_current(name)
+    }
     files |= {name: scripts.script(shell) for name, shell in COMPLETION.items()}
     for name, text in files.items():
         (FOLDER / name).parent.mkdir(parents=True, exist_ok=True)

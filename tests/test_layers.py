@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import functools
 import graphlib
 import subprocess
 import sys
@@ -14,7 +15,7 @@ import pytest
 
 PACKAGE = Path(__file__).parents[1] / "p2pfs"
 
-LEAVES = {"errors", "units", "ini", "holes", "config", "metrics", "private", "terminal", "version"}
+LEAVES = {"errors", "units", "ini", "sparse", "config", "metrics", "secret_files", "terminal", "version"}
 IMPURE = {
     "asyncio", "concurrent", "datetime", "fcntl", "io", "logging", "mmap", "multiprocessing", "os", "pathlib", "random",
     "secrets", "select", "selectors", "shutil", "signal", "socket", "socketserver", "ssl", "subprocess", "tempfile",
@@ -35,10 +36,10 @@ LAYERS = {
     "metrics": Layer(set(), "metrics is a leaf"),
     "terminal": Layer(set(), "terminal is a leaf"),
     "units": Layer({"errors"}, "units is a leaf: it may only raise our errors"),
-    "holes": Layer(set(), "holes is a leaf"),
+    "sparse": Layer(set(), "sparse is a leaf"),
     "ini": Layer({"errors"}, "ini is a leaf: it may only raise our errors"),
-    "private": Layer({"errors"}, "private is a leaf: it may only raise our errors"),
-    "config": Layer({"errors", "units", "ini", "private", "config"}, "config is a leaf: it may only raise our errors"),
+    "secret_files": Layer({"errors"}, "secret_files is a leaf: it may only raise our errors"),
+    "config": Layer({"errors", "units", "ini", "secret_files", "config"}, "config is a leaf: it may only raise our errors"),
     "logs": Layer({"errors"}, "logs serves the tops and knows nothing of a node"),
     "systemd": Layer({"errors"}, "systemd serves the daemon and knows nothing of a node"),
     "core": Layer({"errors", "units", "core"}, "core is pure: values in, values out, so that a simulator can run it"),
@@ -51,29 +52,30 @@ LAYERS = {
     "identify": Layer(LEAVES | {"core", "tree"}, "identify needs no node"),
     "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys for the client: nodes see neither"),
     "node": Layer(LEAVES | {"core", "store", "net", "green", "batcher", "node", "tree"}, "nothing imports the tops"),
-    "client": Layer({"errors", "units", "ini", "holes", "version", "core", "crypt", "net", "client", "tree"},
+    "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "tree"},
                     "client is for anyone's Python: no gevent, no node, no store"),
     "cli": Layer(LEAVES | {"core", "crypt", "client", "cli", "tree", "identify", "logs"},
                  "cli is a client, not a node"),
     "setup": Layer(LEAVES | {"core", "store", "net", "node", "setup"}, "setup makes a node's files, and runs none"),
     "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "systemd"},
                     "daemon runs a node, and nothing imports it"),
-    "doors": Layer({"errors", "core", "client", "crypt", "net", "green", "batcher", "logs", "doors"},
-                   "doors serves HTTP clients and is itself a client of the node: it knows no disk and no member"),
+    "gateway": Layer({"errors", "core", "client", "crypt", "net", "green", "batcher", "logs", "gateway"},
+                     "the gateway serves HTTP and is a client of the node: it knows no disk and no member"),
+    "doors": Layer({"gateway"}, "doors only forwards to the gateway, for running nodes of older versions"),
     "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),
     "__main__": Layer({"cli"}, "python -m p2pfs is the command line"),
 }
 
-ROOMS = {
-    "node": "puts a node together",
-    "verbs": "answers requests, with all that is below",
-    "doors": "starts and ends the process that serves HTTP, which is a client like others",
-    "upkeep": "keeps the disk as the catalog wants it; nobody has to ask for that",
-    "names": "is the catalog: it knows blocks and members, not who wants them kept",
-    "transfer": "moves blocks and files: what they are called and who keeps them is decided above",
-    "members": "is who is there and how to reach them: what they are asked is decided above",
+ORDER = {
+    "core": "ipld placement health < meta swim repair < raft auth < protocol < stats",
+    "store": "datadir layout < blocks meta",
+    "node": "members < transfer < meta < repair < gateway_process < handlers < node",
+    "client": "answers reports < rpc < download < links < upload < backup < api < client",
+    "gateway": "http < common < api ipfs s3 web < anonymous_access < router < main",
+    "gateway/s3": "error_codes < rows signing xml_documents < backend < request < access < handlers < operations "
+                  "< routing < application",
 }
-"""Of p2pfs/node, from the top floor down, each with its duty."""
+"""Inside a package, from the bottom: each part may import only those to the left of its `<`."""
 
 
 class Import(NamedTuple):
@@ -100,6 +102,7 @@ def imports_of(source: str, package: list[str]) -> Iterator[tuple[int, str]]:
             yield from ((node.lineno, f"{module}.{alias.name}") for alias in node.names)
 
 
+@functools.cache
 def all_imports() -> list[Import]:
     found = []
     for path, layer in modules():
@@ -124,18 +127,17 @@ def test_imports_go_downwards() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_rooms_of_the_node_use_only_rooms_below_them() -> None:
-    floors = list(ROOMS)
+@pytest.mark.parametrize("package", ORDER)
+def test_parts_of_a_package_import_only_parts_below_them(package: str) -> None:
+    ranks = {name: rank for rank, names in enumerate(ORDER[package].split("<")) for name in names.split()}
+    parts = {path.stem: path.is_dir() for path in (PACKAGE / package).iterdir() if not path.name.startswith("_")}
+    assert {name for name, is_directory in parts.items() if is_directory} <= ranks.keys() <= parts.keys()
     wrong = []
-    for path in sorted((PACKAGE / "node").rglob("*.py")):
-        room = path.relative_to(PACKAGE / "node").parts[0].removesuffix(".py")
-        if room == "__init__":
-            continue
-        assert room in ROOMS, f"{path} is in no room: put it in one, or add a row to ROOMS with its duty"
-        for line, module in imports_of(path.read_text(), ["p2pfs", "node", room]):
-            parts = module.split(".")
-            if parts[:2] == ["p2pfs", "node"] and floors.index(parts[2]) < floors.index(room):
-                wrong.append(f"{path.relative_to(PACKAGE.parent)}:{line} imports {module}: {room} {ROOMS[room]}")
+    for module, place, _ in all_imports():
+        source = place.removeprefix(f"p2pfs/{package}/").partition("/")[0].partition(".")[0]
+        target = module.removeprefix(f"p2pfs.{package.replace('/', '.')}.").partition(".")[0]
+        if source != target and source in ranks and target in ranks and ranks[target] >= ranks[source]:
+            wrong.append(f"{place} imports {module}")
     assert not wrong, "\n".join(wrong)
 
 

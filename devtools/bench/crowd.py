@@ -1,7 +1,8 @@
 """The row of 200 clients that get one file at once from three nodes.
 
 The clients are threads of a few processes, each with a connection and a `Client.get` to a file of its own: two hundred
-starts of Python would be most of what is measured. `python -m devtools.bench.crowd SOCKET REF FOLDER COUNT` is one process.
+starts of Python would be most of what is measured. `python -m devtools.bench.crowd SOCKET REF FOLDER COUNT` is one
+process.
 """
 
 from __future__ import annotations

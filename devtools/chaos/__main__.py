@@ -90,7 +90,7 @@ class Chaos:
                 self._play(seconds, watch)
                 self._end(idle)
             except Exception as error:  # noqa: BLE001  # the report has to be written, this in it
-                self.fail("the kit works", repr(error))
+                self.fail("the harness works", repr(error))
             self.report |= {
                 "seed": self.seed, "nodes": self._size, "seconds": round(time.monotonic() - self._begin, 1),
                 "faults": dict(self._played), "remarks": self.world.remarks,
@@ -178,7 +178,11 @@ class Chaos:
 
     def _operations(self) -> dict[str, dict[str, int]]:
         found: dict[str, dict[str, int]] = {}
-        for outcomes in (*(worker.outcomes for worker in self._workers), self._leaders.outcomes, self._objects.outcomes):
+        for outcomes in (
+            *(worker.outcomes for worker in self._workers),
+            self._leaders.outcomes,
+            self._objects.outcomes,
+        ):
             for (what, outcome), count in outcomes.items():
                 row = found.setdefault(what, {})
                 row[outcome] = row.get(outcome, 0) + count

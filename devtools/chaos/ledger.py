@@ -55,7 +55,7 @@ class Clerks:
             except errors.P2pfsError as error:
                 self.outcomes[f"ledger {operation.kind}", error.token] += 1
             except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
-                self._fail("the kit works", f"{error!r} in a user of the ledger")
+                self._fail("the harness works", f"{error!r} in a user of the ledger")
                 return
             self.history.append(operation)
 

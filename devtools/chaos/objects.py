@@ -109,7 +109,7 @@ class Objects:
                 with busy:
                     dice.choices(list(weights), list(weights.values()))[0](self._node(dice), dice)
         except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
-            self._fail("the kit works", f"{error!r} in an S3 client")
+            self._fail("the harness works", f"{error!r} in an S3 client")
 
     def _node(self, dice: random.Random) -> Node:
         """Any, and often one that a fault touches: a wrong answer is most likely there."""

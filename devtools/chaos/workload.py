@@ -114,7 +114,7 @@ class Worker:
                 getattr(self, f"_{name}")()
                 leave.wait(self._dice.uniform(0, 0.4))
         except Exception as error:  # noqa: BLE001  # the run has to end and tell it, whatever it is
-            self._fail("the kit works", f"{error!r} in worker {self._number}")
+            self._fail("the harness works", f"{error!r} in worker {self._number}")
 
     # --- one command ---------------------------------------------------------------------------------
 

@@ -1,4 +1,6 @@
-"""libtorrent: a seeder and a leecher; `devtools/competitors/torrent.py` is the program, run by the environment of the package."""
+"""libtorrent: a seeder and a leecher; `devtools/competitors/torrent.py` is the program, run by the environment of the
+package.
+"""
 
 from __future__ import annotations
 

@@ -184,7 +184,12 @@ def check_traffic(hour: list[stats.Traffic]) -> None:
 
 def parse_options(body: bytes) -> None:
     """The JSON of STORE and IMPORT, and that of the verbs with flags."""
-    for parse in (store.read_options, list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.CapacityHandler.parse):
+    for parse in (
+        store.read_options,
+        list_pins.PageRequest.parse,
+        remove.RemoveRequest.parse,
+        capacity.CapacityHandler.parse,
+    ):
         with contextlib.suppress(errors.UsageError, errors.ProtocolError):
             parse(body)
     admin.read_flags(body, "wait", "dry_run", "undo")

@@ -1,7 +1,7 @@
 """Those who mean harm to a node, for the tests and for `python -m devtools.bench attack`.
 
-`python -m devtools.harness.attacks NAME ADDRESS < SECRET` attacks until it is killed, with a real certificate of the cluster where
-the attack is a member's. It says `begun` once it is under way.
+`python -m devtools.harness.attacks NAME ADDRESS < SECRET` attacks until it is killed, with a real certificate of the
+cluster where the attack is a member's. It says `begun` once it is under way.
 """
 
 from __future__ import annotations
@@ -246,7 +246,10 @@ ALONE = {"trickle", "crawl"}
 def under_attack(name: str, address: str, secret: str) -> Iterator[None]:
     """A process that attacks a node as long as the `with` block lasts."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "devtools.harness.attacks", name, address], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+        [sys.executable, "-m", "devtools.harness.attacks", name, address],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
         cwd=ROOT,
     )
     try:

@@ -196,8 +196,12 @@ def _count(folder: Path) -> int:
 
 
 def main() -> int:
-    """`python -m devtools.harness.disk_census [--root=CID]... DATA_DIR...`: the census; exit 1 when something is bad or lost."""
-    parser = argparse.ArgumentParser(prog="python -m devtools.harness.disk_census", description="what lies on the disks of some nodes")
+    """`python -m devtools.harness.disk_census [--root=CID]... DATA_DIR...`: the census; exit 1 when something is bad or
+    lost.
+    """
+    parser = argparse.ArgumentParser(
+        prog="python -m devtools.harness.disk_census", description="what lies on the disks of some nodes"
+    )
     parser.add_argument("data_dirs", type=Path, nargs="+", metavar="DATA_DIR")
     parser.add_argument("--root", action="append", default=[], metavar="CID", help="count the copies of its blocks")
     wanted = parser.parse_args()

@@ -132,7 +132,9 @@ def _server(command: str) -> tuple[socket.socket, threading.Lock]:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         subprocess.Popen(
-            [sys.executable, "-m", "devtools.harness.forkserver", command, str(theirs.fileno())], cwd=ROOT, pass_fds=[theirs.fileno()],
+            [sys.executable, "-m", "devtools.harness.forkserver", command, str(theirs.fileno())],
+            cwd=ROOT,
+            pass_fds=[theirs.fileno()],
             stdin=subprocess.DEVNULL,
         )
     return ours, threading.Lock()

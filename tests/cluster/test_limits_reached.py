@@ -96,7 +96,10 @@ def test_strangers_and_a_late_handshake(node: Node, tmp_path: Path) -> None:
 
 def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) -> None:
     """Each address begins as many connections as it may at once, and the rest as the rate allows."""
-    targets = [identity(node, tmp_path / str(number)) for number in range(SEATS // connection_limits.CONNECTIONS_PER_MEMBER + 1)]
+    targets = [
+        identity(node, tmp_path / str(number))
+        for number in range(SEATS // connection_limits.CONNECTIONS_PER_MEMBER + 1)
+    ]
     share = SEATS // connection_limits.SHARE_OF_ADDRESS
     with contextlib.ExitStack() as stack:
         socks: list[socket.socket] = []
@@ -128,7 +131,9 @@ def test_batches(node: Node, tmp_path: Path) -> None:
     cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: block_batch.MOST]]
     with contextlib.closing(identity(node, tmp_path / "member").connect()) as connection:
         connection.request("PUTS", body=block_batch.pack(batch))
-        assert connection.request("GETS", body=block_batch.pack_cids(cids[: block_batch.MOST])) == block_batch.pack(batch)
+        assert connection.request("GETS", body=block_batch.pack_cids(cids[: block_batch.MOST])) == block_batch.pack(
+            batch
+        )
         assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:HAVE_MOST]))
         connection.request("DISCARD", body=block_batch.pack_tokens((cid, 1) for cid in cids[-block_batch.MAX_TOKENS :]))
     with buckets.Gateway(str(node.control)) as gateway:
@@ -218,7 +223,9 @@ def test_nested_directories(node: Node, client: Client, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as sock, sock.makefile("rb") as answer:
         sock.connect(str(node.control))
         sock.settimeout(60)
-        sock.sendall(message("STORE", b"{}") + b"DIR d\r\n" * store_records.MAX_DEPTH + b"END\r\n" * store_records.MAX_DEPTH)
+        sock.sendall(
+            message("STORE", b"{}") + b"DIR d\r\n" * store_records.MAX_DEPTH + b"END\r\n" * store_records.MAX_DEPTH
+        )
         assert b"OK " in next(line for line in answer if b"OK " in line or b"ERR " in line)
     wait_until(lambda: node.cli("status", check=False).returncode == 0, 60, "all roots can be read")
 

@@ -234,7 +234,9 @@ def test_locked_versions_stay(served: tuple[Cluster, list[int]], door: S3Client)
     assert door("PUT", "/shelf/locked", b"x", headers=locked).outcome == (400, "InvalidRequest")
 
 
-def test_a_key_that_the_client_sends_encrypts(served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path) -> None:
+def test_a_key_that_the_client_sends_encrypts(
+    served: tuple[Cluster, list[int]], door: S3Client, tmp_path: Path
+) -> None:
     def key(byte: bytes, names: str = "x-amz-server-side-encryption-customer-") -> dict[str, str]:
         said = {"key": byte * 32, "key-md5": hashlib.md5(byte * 32).digest()}
         return {f"{names}algorithm": "AES256",

@@ -25,7 +25,7 @@ class Codec(NamedTuple):
 
 def _format_news(fields: tuple[Any, ...]) -> bytes:
     """e02f8ee has no class for them."""
-    return raft_cluster.format_news(raft_cluster.RaftEvent(*fields)) if hasattr(raft_cluster, "RaftEvent") else raft_cluster.format_news(*fields)
+    return raft_cluster.format_news(raft_cluster.RaftEvent(*fields))
 
 
 CODECS = {

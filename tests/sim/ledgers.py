@@ -1,5 +1,6 @@
 """Nodes with a ledger in one process: a virtual clock, disks that lose what was not synced, and a network that loses,
-doubles and delays. Each node's clock has its own speed. What `p2pfs.core.raft.state_machine` asks of its owner is done here.
+doubles and delays. Each node's clock has its own speed. What `p2pfs.core.raft.state_machine` asks of its owner is done
+here.
 """
 
 from __future__ import annotations
@@ -328,7 +329,13 @@ class Node:
         up_to = rows[PAGE_ROWS - 1][0] if len(rows) > PAGE_ROWS else data.level.seq
         return SnapshotChunk(after, up_to, data.level), {key: data.rows[key] for seq, key in rows if seq <= up_to}
 
-    def take(self, source: str, leader_term: int, recent: AppendEntries | None, page: tuple[SnapshotChunk, dict[str, Row]] | None):
+    def take(
+        self,
+        source: str,
+        leader_term: int,
+        recent: AppendEntries | None,
+        page: tuple[SnapshotChunk, dict[str, Row]] | None,
+    ):
         name = source.partition("/")[0]
         self.copies[name] = source
         if recent:
@@ -391,7 +398,9 @@ class World:
         self.names = "abcdefg"[:size]
         voters = tuple(f"{name}/1" for name in self.names[:keepers])
         for name in self.names:
-            self.nodes[name] = Node(self, name, Data(level=AppliedState(voters=voters if f"{name}/1" in voters else ())))
+            self.nodes[name] = Node(
+                self, name, Data(level=AppliedState(voters=voters if f"{name}/1" in voters else ()))
+            )
 
     @property
     def leaders(self) -> list[Node]:

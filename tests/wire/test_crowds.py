@@ -19,9 +19,9 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.pool import Pool
 from p2pfs.core.auth import rights
 from p2pfs.core.protocol.wire import Line
+from p2pfs.net import connection_limits, tls
 from p2pfs.net import listen as listen_module
 from p2pfs.net import server as server_module
-from p2pfs.net import tls
 from p2pfs.net.connection import Connection, connect
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_of
 from p2pfs.net.server import Session
@@ -60,7 +60,7 @@ def ask(node: Running, who: Material) -> Connection:
 def test_silent_strangers_go_when_others_come(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(limiter_module, "STRANGERS_PER_HOST", 3)
+    monkeypatch.setattr(connection_limits, "STRANGERS_PER_HOST", 3)
     before = refused("crowd")
     friend = material(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
@@ -88,8 +88,8 @@ def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> Non
 def test_a_flood_of_connections_is_closed_and_friends_that_are_in_are_served(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 5)
-    monkeypatch.setattr(limiter_module, "HANDSHAKES_PER_S", 0.0)
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 5)
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 0.0)
     before, handles = refused("rate"), len(os.listdir("/proc/self/fd"))
     with contextlib.closing(ask(node, material(tmp_path / "friend"))) as friend:
         for number in range(200):
@@ -133,15 +133,15 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
         return context
 
     monkeypatch.setattr(tls, "client_context_from_dir", with_option)
-    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 2)
-    monkeypatch.setattr(limiter_module, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 2)
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
     before, client = refused("rate"), material(tmp_path / "client", role="read")
     folder = str(Path(client.key).parent)
     for _ in range(5):
         with contextlib.closing(Pool(node.address, folder)) as pool, pool.connection(Deadline(None)) as one:
             assert one.request("STATUS") == b"client"
     assert refused("rate") > before
-    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 0)
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 0)
     with contextlib.closing(Pool(node.address, folder)) as pool:
         with pytest.raises(errors.DeadlinePassed), pool.connection(Deadline(0.3)):
             pass
@@ -153,7 +153,7 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
 def test_one_member_has_so_many_connections_and_another_gets_in(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(limiter_module, "CONNECTIONS_PER_MEMBER", 4)
+    monkeypatch.setattr(connection_limits, "CONNECTIONS_PER_MEMBER", 4)
     greedy, friend = material(tmp_path / "greedy"), material(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
         kept = [stack.enter_context(contextlib.closing(ask(node, greedy))) for _ in range(4)]
@@ -179,7 +179,7 @@ def test_one_address_has_a_half_at_most(node: Running, monkeypatch: pytest.Monke
 def test_a_flood_makes_a_line_of_the_log_now_and_then(
     node: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(limiter_module, "HANDSHAKES_AT_ONCE", 0)
+    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 0)
     for _ in range(50):
         with node.raw() as sock:
             assert read_all(sock) == b""
@@ -191,7 +191,7 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
-    monkeypatch.setattr(limiter_module, "MESSAGES_AT_ONCE", 100_000)
+    monkeypatch.setattr(connection_limits, "MESSAGES_AT_ONCE", 100_000)
     monkeypatch.setattr(node.server._limiter, "_clock", Clock())  # it stands still: room comes back with time
 
     def answer(session: Session, line: Line) -> None:
@@ -206,7 +206,9 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
         assert not pauses, "blocks are no messages"
         one.request("PIN", body=bytes(60_000))
         one.request("PIN", body=b"")
-        expected = (2 * 60_000 + 40_000 / 4 + limiter_module.REQUEST_BYTES - 100_000) / limiter_module.MESSAGES_PER_S
+        expected = (
+            2 * 60_000 + 40_000 / 4 + connection_limits.REQUEST_BYTES - 100_000
+        ) / connection_limits.MESSAGES_PER_S
         assert pauses == [pytest.approx(expected, rel=0.1)]
         with contextlib.closing(ask(node, greedy)) as another:
             another.request("PIN", body=b"")
@@ -277,29 +279,29 @@ def sock() -> Iterator[socket.socket]:
 def test_who_waits_may_begin_again(sock: socket.socket) -> None:
     clock = Clock()
     limiter = ConnectionLimiter(100, clock)
-    admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(limiter_module.HANDSHAKES_AT_ONCE + 10)]
+    admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(connection_limits.HANDSHAKES_AT_ONCE + 10)]
     assert admitted.count(None) == 10
     assert limiter.admit(sock, "10.0.0.2") is not None
     clock.now += 1.0
     admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(100)]
-    assert 100 - admitted.count(None) == limiter_module.HANDSHAKES_PER_S
+    assert 100 - admitted.count(None) == connection_limits.HANDSHAKES_PER_S
 
 
 def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(100, Clock())
-    for number in range(limiter_module.STRANGERS + 50):
+    for number in range(connection_limits.STRANGERS + 50):
         assert limiter.admit(sock, f"10.0.{number // 250}.{number % 250}") is not None
-    assert len(limiter._strangers) == limiter_module.STRANGERS
+    assert len(limiter._strangers) == connection_limits.STRANGERS
     assert next(iter(limiter._strangers)).host == "10.0.0.50"
 
 
 def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(100, Clock())
-    for number in range(3 * limiter_module.HOSTS):
+    for number in range(3 * connection_limits.HOSTS):
         stranger = limiter.admit(sock, f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
         assert stranger is not None
         limiter.forget(stranger)
-    assert len(limiter._hosts) == limiter_module.HOSTS
+    assert len(limiter._hosts) == connection_limits.HOSTS
     assert not limiter._strangers
 
 
@@ -330,7 +332,7 @@ def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socke
         with contextlib.suppress(errors.Busy):
             for number in range(1000):
                 stack.enter_context(seat(f"x{number}", f"10.0.1.{number % 250}"))
-        for _ in range(limiter_module.SEATS_FOR_PROBES):
+        for _ in range(connection_limits.SEATS_FOR_PROBES):
             stack.enter_context(seat(next(iter(members))))
         with pytest.raises(errors.Busy):
             stack.enter_context(seat(next(iter(members))))
@@ -339,7 +341,7 @@ def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socke
 def test_a_client_with_a_network_of_its_own_has_no_more_seats_than_one_with_an_address() -> None:
     limiter = ConnectionLimiter(512, Clock())
     parties = [Party(MEMBER, "client", f"[2001:db8::{number:x}]:5", rights.OF_GUEST) for number in range(40)]
-    most = limiter_module.CONNECTIONS_PER_MEMBER
+    most = connection_limits.CONNECTIONS_PER_MEMBER
     with contextlib.ExitStack() as stack:
         for party in parties[:most]:
             stack.enter_context(limiter.seat(party))
@@ -348,7 +350,7 @@ def test_a_client_with_a_network_of_its_own_has_no_more_seats_than_one_with_an_a
         for other in (parties[most]._replace(id="b" * 32), parties[0]._replace(address="[2001:db8:0:1::1]:5")):
             stack.enter_context(limiter.seat(other))
     assert not limiter._seats
-    assert len({limiter_module.who(party) for party in parties}) == 1, "and no more of the buffers"
+    assert len({connection_limits.who(party) for party in parties}) == 1, "and no more of the buffers"
 
 
 @pytest.mark.parametrize(("one", "other", "same"), [

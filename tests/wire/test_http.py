@@ -1,4 +1,6 @@
-"""The HTTP server of the doors (p2pfs/gateway/http/server.py): what clients may send, how answers end, what the slow cost."""
+"""The HTTP server of the doors (p2pfs/gateway/http/server.py): what clients may send, how answers end, what the slow
+cost.
+"""
 
 from __future__ import annotations
 

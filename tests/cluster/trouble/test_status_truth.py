@@ -1,4 +1,5 @@
-"""What `status` and `explain` say, against a census that is taken by walking the disks (devtools.harness.disk_census)."""
+"""What `status` and `explain` say, against a census that is taken by walking the disks (devtools.harness.disk_census).
+"""
 
 from __future__ import annotations
 

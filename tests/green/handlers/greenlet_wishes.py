@@ -14,7 +14,12 @@ from hypothesis import strategies as st
 from p2pfs import errors
 from p2pfs.node.handlers import capacity, list_pins, remove, store, store_expiry
 
-WORDS = [*list_pins.PageRequest._fields, *remove.RemoveRequest._fields, *capacity.CapacityHandler._fields, *store_expiry.OPTIONS]
+WORDS = [
+    *list_pins.PageRequest._fields,
+    *remove.RemoveRequest._fields,
+    *capacity.CapacityHandler._fields,
+    *store_expiry.OPTIONS,
+]
 VALUES = st.none() | st.booleans() | st.integers() | st.floats(-1e9, 1e9) | st.text(max_size=9)
 PARSERS: list[Callable[[bytes], Any]] = [
     list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.CapacityHandler.parse,

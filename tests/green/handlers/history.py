@@ -243,15 +243,22 @@ class History:
         catalog = Node._open_catalog(cast(Any, SimpleNamespace(_data_dir=folder, config=config)), self._ticks > 0)
         catalog._db.execute("PRAGMA synchronous = OFF")
         view = cast(Any, View(self, id))
-        node = ReplicatedCatalog(catalog, view, folder / "catalog.jsonl", clock_of(lambda: self.now_ms + self.ahead_ms[id]))
+        node = ReplicatedCatalog(
+            catalog, view, folder / "catalog.jsonl", clock_of(lambda: self.now_ms + self.ahead_ms[id])
+        )
         node._thread.close()
         node._thread = cast(Any, Inline())
         self.nodes[id] = node
         self.anti_entropy[id] = AntiEntropy(node, view, folder, 30.0)
         self.services[id] = SimpleNamespace(
-            clock=node.clock, pinning=node, anti_entropy=self.anti_entropy[id], cluster=view, config=config,
+            clock=node.clock,
+            pinning=node,
+            anti_entropy=self.anti_entropy[id],
+            cluster=view,
+            config=config,
             fetcher=SimpleNamespace(branch=None),
-            keeping=SimpleNamespace(read=lambda question: None), proposer=SimpleNamespace(refresh=lambda: None, loss=""),
+            keeping=SimpleNamespace(read=lambda question: None),
+            proposer=SimpleNamespace(refresh=lambda: None, loss=""),
             ledger=SimpleNamespace(status=RaftStatus),
         )
         self.tend(id)

@@ -11,6 +11,7 @@ from p2pfs import errors, green
 from p2pfs.core.meta.ledger import Change, RowKey
 from p2pfs.core.raft.effects import Step, Write
 from p2pfs.core.raft.log import AppliedState, LogEntry
+from p2pfs.node.meta import proposer as proposers
 from p2pfs.node.meta.proposer import Proposer
 
 PLACE = RowKey("object", "bucket", "key")

@@ -37,10 +37,15 @@ class Site:
         self.inventory = self._inventory = Inventory(folder / "inventory", 1 << 20)
         pinning = SimpleNamespace(
             catalog=SimpleNamespace(
-                counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=lambda *_: [],
-                removed_since=lambda *_: [], quarantined=None,
+                counts=lambda: SimpleNamespace(live=1),
+                lacks_records=lambda: False,
+                pins=lambda *_: [],
+                removed_since=lambda *_: [],
+                quarantined=None,
             ),
-            run=lambda job, *args: job(*args), check=lambda: None, clock=clock_of(lambda: age_clock.now_ns() // 1_000_000),
+            run=lambda job, *args: job(*args),
+            check=lambda: None,
+            clock=clock_of(lambda: age_clock.now_ns() // 1_000_000),
         )
         anti_entropy = self.anti_entropy = cast(
             Any, SimpleNamespace(pinning=pinning, compare_all=lambda *_: {}, purge=lambda life_s: None)

@@ -456,7 +456,11 @@ def test_a_name_that_nobody_here_wrote_is_neither_hidden_nor_an_option(name: str
     cid = CID.parse(cid_of(b""))
     assert local_files.name_for(str(cid), cid, [name]) == str(cid)
     assert local_files.name_for(str(cid), cid, [name, "photo"]) == "photo"
-    assert local_files.name_for(name, cid, [name]) == local_files.name_for(f"{cid}/{name}", cid, []) == name.rpartition("/")[2]
+    assert (
+        local_files.name_for(name, cid, [name])
+        == local_files.name_for(f"{cid}/{name}", cid, [])
+        == name.rpartition("/")[2]
+    )
 
 
 def test_an_interrupted_get_from_afar_leaves_nothing(remote: tuple[FakeNode, Client], here: Path) -> None:

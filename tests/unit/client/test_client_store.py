@@ -213,7 +213,9 @@ def test_signs_of_life_go_out_however_much_the_node_says() -> None:
         out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
         out.wait_readable(ours.fileno())
         assert [sent[1:] for sent in node.sent] == [("PART", b""), ("PART", b"")]
-        assert all(sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True))
+        assert all(
+            sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True)
+        )
 
 
 def test_small_files_that_come_slowly_are_signs_of_life() -> None:
@@ -224,7 +226,9 @@ def test_small_files_that_come_slowly_are_signs_of_life() -> None:
         while len(node.sent) < 2:
             node.clock()
             out.gather("SMALL", b"name", body=b"slow")
-        assert all(sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True))
+        assert all(
+            sent[0] - begin_s < request_stream.ALIVE_S + 2 for sent, begin_s in zip(node.sent, (0, 15), strict=True)
+        )
 
 
 def test_a_refusal_in_mid_stream_is_heard_while_the_pipe_is_silent(node: FakeNode, client: Client) -> None:

@@ -1,4 +1,5 @@
-"""Every target of devtools/fuzz: its corpus and a fixed number of seeded mutations keep the promises of `devtools.fuzz.harness`.
+"""Every target of devtools/fuzz: its corpus and a fixed number of seeded mutations keep the promises of
+`devtools.fuzz.harness`.
 
 The searching that is guided by coverage is `make fuzz` (docs/TESTING.md).
 """

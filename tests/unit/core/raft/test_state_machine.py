@@ -335,10 +335,14 @@ def test_a_table_with_changes_that_were_given_up_is_replaced() -> None:
         one = keeper(given_up)
         assert one.learn(1.0, news).superseded_by == ERA
         one = keeper(restarted((A, B, C), ERA))
-        assert not one.take_page(1.0, SnapshotChunk(0, 9, AppliedState(9, 1, (A, B, C)))).takes_page, "that order was given up, too"
+        assert not one.take_page(1.0, SnapshotChunk(0, 9, AppliedState(9, 1, (A, B, C)))).takes_page, (
+            "that order was given up, too"
+        )
         assert one.take_page(1.0, SnapshotChunk(0, 7, AppliedState(7, ERA, (D,)))).takes_page and one.voters == (D,)
     same = keeper(given_up)
-    assert same.learn(1.0, AppendEntries(ERA, Position(7, 1), (LogEntry(8, ERA, b"x"),), 8, 0.0)).apply, "nothing was given up"
+    assert same.learn(1.0, AppendEntries(ERA, Position(7, 1), (LogEntry(8, ERA, b"x"),), 8, 0.0)).apply, (
+        "nothing was given up"
+    )
 
 
 # --- when voters were rolled back ---------------------------------------------------------------------
@@ -361,7 +365,9 @@ def test_a_follower_gives_up_what_its_leader_does_not_have(append: AppendEntries
 
 
 def test_a_term_with_two_leaders_ends() -> None:
-    step = keeper(Saved(2, "", APPLIED)).receive(5.0, B, AppendEntries(2, Position(7, 2), (), 7, 0.0, before_hash=71, first=5))
+    step = keeper(Saved(2, "", APPLIED)).receive(
+        5.0, B, AppendEntries(2, Position(7, 2), (), 7, 0.0, before_hash=71, first=5)
+    )
     assert not step.superseded_by and step.messages[0][1][:2] == (3, False)
     one = leader()
     one.receive(10.0, B, AppendResponse(1, True, 1, 10.0, applied=9))
@@ -379,7 +385,9 @@ def test_pages_of_another_history_are_not_mixed_in() -> None:
 
 def test_a_salvaged_table_loses_to_any_whole_one() -> None:
     one = keeper(Saved(2, "", APPLIED, is_partial=True))
-    assert one.receive(5.0, B, RequestVote(ERA, Position(1, 1))).messages == ((B, VoteResponse(ERA, True, False, is_partial=True)),)
+    assert one.receive(5.0, B, RequestVote(ERA, Position(1, 1))).messages == (
+        (B, VoteResponse(ERA, True, False, is_partial=True)),
+    )
     assert one.receive(5.0, B, AppendEntries(ERA, Position(7, 2), (), 7, 0.0, before_hash=70, first=8)).superseded_by
 
 
@@ -416,7 +424,9 @@ def test_what_a_learner_did_not_log_leaves_no_gap_before_a_later_write() -> None
     learned = one.learn(1.0, AppendEntries(1, Position(0, 0), (first,), 1, 0.0))
     step = learned.then(one.receive(1.1, B, AppendEntries(1, Position(1, 1), (second,), 1, 1.0)))
     assert step.write.entries == (first, second)
-    assert keeper(Saved(1, "", VOTERS)).learn(1.0, AppendEntries(1, Position(0, 0), (first,), 1, 0.0)).write, "a voter logs"
+    assert keeper(Saved(1, "", VOTERS)).learn(1.0, AppendEntries(1, Position(0, 0), (first,), 1, 0.0)).write, (
+        "a voter logs"
+    )
 
 
 def test_a_node_knows_of_the_ledger_from_its_first_page() -> None:
@@ -425,11 +435,18 @@ def test_a_node_knows_of_the_ledger_from_its_first_page() -> None:
 
 # --- on the wire -------------------------------------------------------------------------------------
 
-@pytest.mark.parametrize("message", [
-    RequestVote(3, Position(4, 2), True), VoteResponse(3, True), AppendResponse(3, False, 7, 1.5), TimeoutNow(9),
-    AppendEntries(3, Position(4, 2), (LogEntry(5, 2, b"a\nb"), LogEntry(6, 3, b"", (A, B))), 4, 1.25, True),
-    AppendEntries(3, Position(4, 2), (LogEntry(5, 3, b"a", hash=99),), 4, 1.25, False, 88, 5), AppendResponse(3, True, 7, 1.5, 6, 20),
-])
+@pytest.mark.parametrize(
+    "message",
+    [
+        RequestVote(3, Position(4, 2), True),
+        VoteResponse(3, True),
+        AppendResponse(3, False, 7, 1.5),
+        TimeoutNow(9),
+        AppendEntries(3, Position(4, 2), (LogEntry(5, 2, b"a\nb"), LogEntry(6, 3, b"", (A, B))), 4, 1.25, True),
+        AppendEntries(3, Position(4, 2), (LogEntry(5, 3, b"a", hash=99),), 4, 1.25, False, 88, 5),
+        AppendResponse(3, True, 7, 1.5, 6, 20),
+    ],
+)
 def test_messages_come_as_they_were_sent(message: Message) -> None:
     data = to_wire(message)
     assert from_wire(data) == message

@@ -126,7 +126,12 @@ def test_what_is_unsettled_is_looked_at_again_and_again() -> None:
     player = settled()
     player.is_unsettled = True
     player.agenda.members_changed(player.now, False)
-    assert [player.work() for _ in range(4)] == [AuditWork.COMPARE, AuditWork.SETTLE, AuditWork.SETTLE, AuditWork.SETTLE]
+    assert [player.work() for _ in range(4)] == [
+        AuditWork.COMPARE,
+        AuditWork.SETTLE,
+        AuditWork.SETTLE,
+        AuditWork.SETTLE,
+    ]
     gaps = [later - earlier for (earlier, _), (later, _) in zip(player.done[1:], player.done[2:], strict=False)]
     assert gaps == [player.takes_s + UNSETTLED_S, *[player.takes_s * (1 + REST)] * 2]
     player.is_unsettled = False
@@ -135,7 +140,11 @@ def test_what_is_unsettled_is_looked_at_again_and_again() -> None:
 
 
 def test_what_failed_is_tried_again() -> None:
-    for work, then in ((AuditWork.WALK, AuditWork.WALK), (AuditWork.SETTLE, AuditWork.COMPARE), (AuditWork.RECENT, AuditWork.WALK)):
+    for work, then in (
+        (AuditWork.WALK, AuditWork.WALK),
+        (AuditWork.SETTLE, AuditWork.COMPARE),
+        (AuditWork.RECENT, AuditWork.WALK),
+    ):
         player = settled()
         player.now += 100
         player.agenda.begin(work, player.now)

@@ -36,12 +36,20 @@ def test_writes(headers: dict[str, str], there: str, missing: str) -> None:
     assert write_check({}, "k") is None
 
 
-@pytest.mark.parametrize(("wanted", "holds", "of_mark"), [
-    (DeleteConditions(), True, True), (DeleteConditions(etag='"abc"'), True, False), (DeleteConditions(etag="*"), True, True),
-    (DeleteConditions(etag="b"), False, False), (DeleteConditions(size="5"), True, False), (DeleteConditions(size="6"), False, False),
-    (DeleteConditions(modified="Fri, 15 Jan 2027 08:00:00 GMT"), True, False),
-    (DeleteConditions(modified="2027-01-15T08:00:00Z"), True, False), (DeleteConditions(modified="2015-01-01"), False, False),
-])
+@pytest.mark.parametrize(
+    ("wanted", "holds", "of_mark"),
+    [
+        (DeleteConditions(), True, True),
+        (DeleteConditions(etag='"abc"'), True, False),
+        (DeleteConditions(etag="*"), True, True),
+        (DeleteConditions(etag="b"), False, False),
+        (DeleteConditions(size="5"), True, False),
+        (DeleteConditions(size="6"), False, False),
+        (DeleteConditions(modified="Fri, 15 Jan 2027 08:00:00 GMT"), True, False),
+        (DeleteConditions(modified="2027-01-15T08:00:00Z"), True, False),
+        (DeleteConditions(modified="2015-01-01"), False, False),
+    ],
+)
 def test_removals(wanted: DeleteConditions, holds: bool, of_mark: bool) -> None:
     assert [outcome(wanted.check, it) for it in (THERE, MARK)] == [
         "" if allowed else "PreconditionFailed" for allowed in (holds, of_mark)]

@@ -25,16 +25,24 @@ def test_headers_come_back() -> None:
     lock = lock_documents.of_headers(headers, NOW_MS)
     assert lock == {"mode": "COMPLIANCE", "until": UNTIL_MS, "hold": True}
     assert lock_documents.to_headers(lock) == headers
-    assert lock_documents.of_headers({}, NOW_MS) == lock_documents.of_headers({lock_documents.HOLD: "OFF"}, NOW_MS) == {}
+    assert (
+        lock_documents.of_headers({}, NOW_MS) == lock_documents.of_headers({lock_documents.HOLD: "OFF"}, NOW_MS) == {}
+    )
     assert lock_documents.to_headers({}) == {}
 
 
-@pytest.mark.parametrize("headers", [
-    {lock_documents.MODE: "COMPLIANCE"}, {lock_documents.UNTIL: UNTIL}, {lock_documents.HOLD: "on"},
-    {lock_documents.MODE: "compliance", lock_documents.UNTIL: UNTIL}, {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "2026-01-01"},
-    {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "soon"},
-    {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "9999-12-31T23:59:59-12:00"},
-])
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {lock_documents.MODE: "COMPLIANCE"},
+        {lock_documents.UNTIL: UNTIL},
+        {lock_documents.HOLD: "on"},
+        {lock_documents.MODE: "compliance", lock_documents.UNTIL: UNTIL},
+        {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "2026-01-01"},
+        {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "soon"},
+        {lock_documents.MODE: "COMPLIANCE", lock_documents.UNTIL: "9999-12-31T23:59:59-12:00"},
+    ],
+)
 def test_headers_that_lock_nothing_are_refused(headers: dict[str, str]) -> None:
     assert code_of(lock_documents.of_headers, headers, NOW_MS) == "InvalidArgument"
 

@@ -82,7 +82,10 @@ def test_a_large_common_prefix_costs_one_question() -> None:
     assert catalog.questions == 4
 
 
-@pytest.mark.parametrize("wish", [ListRequest(delimiter="/"), ListRequest("07/0001"), ListRequest("07/", "/"), ListRequest("none"), ListRequest()])
+@pytest.mark.parametrize(
+    "wish",
+    [ListRequest(delimiter="/"), ListRequest("07/0001"), ListRequest("07/", "/"), ListRequest("none"), ListRequest()],
+)
 @pytest.mark.parametrize("each", [1, 5, 16, 17, 1500])
 def test_a_page_reads_rows_in_proportion_to_its_entries(wish: ListRequest, each: int) -> None:
     keys = {f"{folder:02}/{number:04}" for folder in range(40) for number in range(each)}
@@ -101,7 +104,9 @@ def test_a_key_is_looked_for_with_one_question() -> None:
 
 
 def test_what_requests_ask_for() -> None:
-    assert wish_v1({"marker": "m", "prefix": "p", "delimiter": "/", "max-keys": "5000"}) == ListRequest("p", "/", "m", 1000)
+    assert wish_v1({"marker": "m", "prefix": "p", "delimiter": "/", "max-keys": "5000"}) == ListRequest(
+        "p", "/", "m", 1000
+    )
     assert wish_v2({"start-after": "s", "max-keys": "0"}) == ListRequest("", "", "s", 0)
     assert wish_v2({"start-after": "s", "continuation-token": token("ü/")}).marker == "ü/"
     assert wish_v2({"start-after": "s", "continuation-token": ""}).marker == "s"

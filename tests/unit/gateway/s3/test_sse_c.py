@@ -60,7 +60,9 @@ def stored(node: Kept, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Object
     """An object of parts with these sizes."""
     plain = [random.Random(size).randbytes(size) for size in sizes]
     parts = [
-        sse_c.keep(cast(NodeClient, node), lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key)  # type: ignore[misc,arg-type]
+        sse_c.keep(
+            cast(NodeClient, node), lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
+        )  # type: ignore[misc,arg-type]
         for it in plain
     ]
     assert [part.length for part in parts] == sizes

@@ -73,8 +73,9 @@ def test_settings() -> None:
         b"<Tags><Tag><Key>a</Key><Value>b</Value></Tag></Tags></CreateBucketConfiguration>") == {"a": "b"}
     assert xml_documents.read_versioning(b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
                                      ) == "Enabled"
-    assert xml_documents.read_tagging(b"<Tagging><TagSet><Tag><Key>a</Key><Value> 1 </Value></Tag><Tag><Key>b</Key></Tag>"
-                                  b"</TagSet></Tagging>") == {"a": " 1 ", "b": ""}
+    assert xml_documents.read_tagging(
+        b"<Tagging><TagSet><Tag><Key>a</Key><Value> 1 </Value></Tag><Tag><Key>b</Key></Tag></TagSet></Tagging>"
+    ) == {"a": " 1 ", "b": ""}
 
 
 @pytest.mark.parametrize("tags", [
