@@ -1,7 +1,7 @@
-"""Buckets and objects in the ledger, for nodes: how one is named, and which rows a write or a removal comes to.
+"""Bucket and object names, and the ledger rows that a node writes to put or delete an object.
 
-The newest version of an object is a row of the kind `object`; older ones, and marks of deletion, are `version`, newest
-first. The S3 door writes the same rows (`gateway/s3/backend.py`; a test compares them).
+The current version of an object is a row of kind `object`. Older versions and delete markers are rows of kind
+`version`, newest first. The S3 gateway writes the same rows (`gateway/s3/backend.py`); a test compares the two.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ _NAME = re.compile(rf"(?=.{{3,63}}\Z){_LABEL}(?:\.{_LABEL})*")
 _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
 Rows = list[tuple[RowKey, str | None]]
 Older = Callable[[], Iterable[Row]]
-"""Gives a key's rows of the kind `version`, newest first. There may be very many: only what is needed is read."""
+"""Yields a key's `version` rows, newest first. There may be very many, so they are read lazily."""
 
 
 def may_be_bucket(name: str) -> bool:
-    """May a bucket be called so?"""
+    """Return whether `name` is a valid bucket name."""
     return bool(_NAME.fullmatch(name)) and not _IPV4.fullmatch(name)
 
 
 def split_name(name: str) -> tuple[str, str]:
-    """Bucket and key of `s3://BUCKET/KEY`; the scheme may be left out. Raises UsageError for a key that is too long."""
+    """Split `s3://BUCKET/KEY` into bucket and key; the scheme is optional. Raises UsageError if the key is too long."""
     bucket, _, key = name.removeprefix(SCHEME).partition("/")
     if len(key.encode("utf-8", "surrogateescape")) > MAX_KEY_BYTES:
         raise errors.UsageError(f"a key has up to {MAX_KEY_BYTES} bytes")
@@ -39,7 +39,7 @@ def split_name(name: str) -> tuple[str, str]:
 
 
 def after_prefix(prefix: str) -> str | None:
-    """The first text that is behind all which begin with the prefix, by their UTF-8 bytes; None: there is none."""
+    """Return the first string after all strings with this prefix in UTF-8 byte order, or None if there is none."""
     while prefix:
         last, prefix = ord(prefix[-1]), prefix[:-1]
         if last < 0x10FFFF:
@@ -48,13 +48,13 @@ def after_prefix(prefix: str) -> str | None:
 
 
 def value_of(row: Row) -> dict[str, Any]:
-    """What a row says."""
+    """Parse a row's JSON value. A tombstone gives an empty dict."""
     found: dict[str, Any] = json.loads(row.value or "{}")
     return found
 
 
 def written(bucket: Row, key: str, newest: Row | None, older: Older, value: dict[str, Any]) -> Rows:
-    """The rows that make this the newest version of a key."""
+    """Return the rows that make `value` the current version of a key."""
     settings = value_of(bucket)
     name, versioning = bucket.place.key, settings.get("versioning", "")
     rows: Rows = [
@@ -66,7 +66,7 @@ def written(bucket: Row, key: str, newest: Row | None, older: Older, value: dict
 
 
 def removed(bucket: Row, key: str, newest: Row | None, older: Older, at_ms: int) -> Rows:
-    """The rows that remove a key, or mark it as removed where the bucket keeps versions."""
+    """Return the rows that delete a key, or that add a delete marker in a versioned bucket."""
     name, versioning = bucket.place.key, value_of(bucket).get("versioning", "")
     rows: Rows = [] if newest is None else [(newest.place, None)]
     if not versioning:
@@ -80,7 +80,7 @@ def removed(bucket: Row, key: str, newest: Row | None, older: Older, at_ms: int)
 
 
 def _numbered(versioning: str, newest: Row | None, older: Older, value: dict[str, Any]) -> str:
-    """With an id that is larger than those before it, whatever the clocks say."""
+    """Encode `value` with a version id larger than all earlier ones, regardless of the clocks."""
     last = newest or (next(iter(older()), None) if versioning else None)
     least = 0 if last is None else value_of(last)["id"] + 1
     kept = {**value, "id": max(value["at"] * 1000, least), "is_null": versioning != "Enabled"}
@@ -96,7 +96,7 @@ def _is_kept(versioning: str, newest: Row) -> bool:
 
 
 def _without_null(versioning: str, newest: Row | None, older: Older) -> Rows:
-    """The version called `null` goes when there is to be another: there is one at most."""
+    """Return the rows that delete the old `null` version when a new one is written: a key has at most one."""
     if versioning != "Suspended" or (newest is not None and value_of(newest).get("is_null")):
         return []
     null = next((row for row in older() if value_of(row).get("is_null")), None)

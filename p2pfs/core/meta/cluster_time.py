@@ -1,9 +1,9 @@
-"""Which time a node may delete data by: one that a majority of the members' wall clocks agree on.
+"""Cluster time: the time that a majority of the members' wall clocks agree on, which governs all deletion by age.
 
-A lone node is its own majority, so it checks its wall clock against the time that it has been running instead.
+A single node is its own majority, so it checks its wall clock against its uptime instead.
 
 All values are milliseconds. `wall_ms` is this node's wall clock. `uptime_ms` is how long its process has run, which
-nobody can set. An *offset* is a wall clock minus `uptime_ms`: it stays the same until that clock jumps.
+cannot be adjusted. An *offset* is a wall clock minus `uptime_ms`; it stays constant until that clock jumps.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ PRECISION_MS = 2000
 MAX_SKEW_MS = 60_000
 """Clocks that are further apart disagree."""
 MAX_JUMP_MS = 3_600_000
-"""A lone node accepts a jump of up to this at once."""
+"""A single node immediately accepts a clock jump of up to this size."""
 JUMP_PER_WAIT = 24
 """After a larger jump it waits an hour for each day, so that an operator has time to see it."""
 MAX_WAIT_MS = 24 * 3_600_000
 USUAL_DOWNTIME_MS = 7 * 24 * 3_600_000
-"""A lone node waits after a night or a weekend without power, too, but that is no fault."""
+"""A single node also waits after a night or a weekend without power, but does not report that as a problem."""
 MAX_LEAD_MS = 366 * 24 * 3_600_000
-"""An unconfirmed peer whose clock is further ahead does not move this node's stamps: a retention would never end."""
+"""An unconfirmed peer clock that is further ahead is ignored for timestamps, or a retention might never end."""
 _PAUSED = "new objects get the later date, nothing expires and no garbage is collected"
 
 
@@ -36,11 +36,11 @@ class Checkpoint(NamedTuple):
     trusted_ms: int
     """The last confirmed time, plus the uptime since then."""
     waited_ms: int = 0
-    """For how long it has run with a jump that it does not accept yet."""
+    """How long the node has run with a clock jump that it has not accepted yet."""
 
 
 def majority_of(clocks: Iterable[int], members: int) -> int | None:
-    """The latest time that a majority of `members` agree on and have all reached; None if there is none."""
+    """Return the latest time that a majority of `members` agree on and have all reached, or None."""
     latest_first = sorted(clocks, reverse=True)
     for high, low in zip(latest_first, latest_first[members // 2 :], strict=False):
         if high - low <= MAX_SKEW_MS:
@@ -49,12 +49,12 @@ def majority_of(clocks: Iterable[int], members: int) -> int | None:
 
 
 def prefer_own(wall_ms: int, measured_ms: int) -> int:
-    """The local clock where a measured time cannot be told from it: it does not jitter from reading to reading."""
+    """Return the local clock if the measured time is within measurement error of it, which avoids jitter."""
     return wall_ms if abs(wall_ms - measured_ms) <= PRECISION_MS else measured_ms
 
 
 class ClusterTime:
-    """One node's knowledge of the time. Its uptime is 0 when this is made."""
+    """One node's view of the cluster time. Uptime is 0 when it is created."""
 
     def __init__(self, own_name: str, saved: Checkpoint) -> None:
         self._own_name = own_name
@@ -64,15 +64,15 @@ class ClusterTime:
         self._clocks: list[tuple[int, str]] = []
         """Offset and member name, from the last observation."""
         self._jump_ms = 0
-        """This node's clock less the last trusted time, while that is unconfirmed and over MAX_JUMP_MS."""
+        """This node's clock minus the last trusted time, while that difference is unconfirmed and over MAX_JUMP_MS."""
         self._is_alone = False
         self._was_confirmed = False
         self.is_confirmed = False
 
     def observe(self, uptime_ms: int, wall_ms: int, peers: Mapping[str, int], members: int) -> None:
-        """Take one round of readings. `peers`: offsets by name of those that answered; `members` counts everybody.
+        """Record one round of readings. `peers` has the responders' offsets by name; `members` counts all members.
 
-        Earlier rounds do not vote: two clocks that were wrong one after the other are no majority.
+        Earlier rounds do not count: two clocks that were wrong at different times are not a majority.
         """
         own, passed_ms = wall_ms - uptime_ms, uptime_ms - self._observed_at
         self._observed_at = uptime_ms
@@ -87,36 +87,36 @@ class ClusterTime:
             self._offset, self._jump_ms, self._waited_ms = agreed, 0, 0
             self.is_confirmed = self._was_confirmed = True
         elif any(abs(offset - self._offset) > MAX_SKEW_MS for offset in offsets):
-            self.is_confirmed = False  # without a contradiction, a confirmed time runs on while members are down
+            self.is_confirmed = False  # Unless contradicted, the time stays confirmed while members are down.
 
     def _wait_left_ms(self) -> int:
         return min(MAX_WAIT_MS, abs(self._jump_ms) // JUMP_PER_WAIT) - self._waited_ms
 
     def confirmed_ms(self, uptime_ms: int, wall_ms: int) -> int | None:
-        """The time to delete by; None if there is none."""
+        """Return the confirmed time, by which data may be deleted, or None if there is none."""
         return prefer_own(wall_ms, self._offset + uptime_ms) if self.is_confirmed else None
 
     def stamp_ms(self, uptime_ms: int, wall_ms: int) -> int:
-        """The time to count an age or a retention from. In doubt the later one, which only keeps data for longer."""
+        """Return the start time for an age or a retention. In doubt it is the later one, which keeps data longer."""
         confirmed_ms = self.confirmed_ms(uptime_ms, wall_ms)
         if confirmed_ms is not None:
             return confirmed_ms
-        # A node that has known the time does not follow one peer into the future.
+        # A node that has had a confirmed time does not follow a single peer into the future.
         others = [] if self._was_confirmed else [offset + uptime_ms for offset, _ in self._clocks]
         own_ms = max(wall_ms, self._offset + uptime_ms)
         return max([own_ms, *(ms for ms in others if ms <= own_ms + MAX_LEAD_MS)])
 
     @property
     def is_far_off(self) -> bool:
-        """`stamp_ms` may be over a year late, and a COMPLIANCE lock that counts from it could never be shortened."""
+        """Whether `stamp_ms` may be over a year late. A COMPLIANCE lock that starts then could never be shortened."""
         return abs(self._jump_ms) > MAX_LEAD_MS
 
     def checkpoint(self, uptime_ms: int) -> Checkpoint:
-        """For the next start."""
+        """Return the state to save for the next start."""
         return Checkpoint(self._offset + uptime_ms, self._waited_ms)
 
     def problems(self) -> list[Problem]:
-        """Wrong clocks. Nodes that see the same fault use the same words. Members that are down are not among them."""
+        """Report wrong clocks, except those of unreachable members. All nodes describe a fault with the same text."""
         return [] if self._is_alone and 0 < self._jump_ms <= USUAL_DOWNTIME_MS else self._doubts()
 
     def _doubts(self) -> list[Problem]:
@@ -142,7 +142,7 @@ class ClusterTime:
         ))]
 
     def why_unconfirmed(self) -> str:
-        """For an error message, while there is no confirmed time."""
+        """Explain, for an error message, why there is no confirmed time."""
         return next((it.text for it in self._doubts()), "too few members answer to confirm the time; start the others")
 
 
@@ -151,5 +151,5 @@ def _apart(ms: int) -> str:
 
 
 def _duration(ms: int) -> str:
-    """In whole minutes, so that the text does not change with each reading."""
+    """Format in whole minutes, so that the text does not change with each reading."""
     return format_duration(60 * max(1, round(ms / 60_000)))

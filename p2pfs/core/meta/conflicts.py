@@ -1,9 +1,9 @@
-"""Conflicts: acknowledged changes that only a discarded history of the ledger had.
+"""Conflicts: acknowledged changes that existed only in a discarded history of the ledger.
 
 They are rows of the surviving ledger, so every node reports them and keeps their blocks. A conflict has the bucket, key
-and version of the row that it preserves, and the kind `conflict:HISTORY:KIND`, where HISTORY tells the discarded
-histories apart. Its value is that row's value, or `{"removes": SEQ}` if the discarded history removed the row that
-change SEQ wrote.
+and version of the row that it preserves, and the kind `conflict:HISTORY:KIND`, where HISTORY identifies the discarded
+history. Its value is that row's value, or `{"removes": SEQ}` if the discarded history removed the row that change SEQ
+wrote.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ PREFIX = "conflict:"
 
 
 def place_of(history: str, place: RowKey) -> RowKey:
-    """Where the conflict for a row of that history is kept."""
+    """Return the key of the conflict that preserves a row of that history."""
     return place._replace(kind=f"{PREFIX}{history}:{place.kind}")
 
 
 def original_place(conflict: RowKey) -> RowKey:
-    """The inverse of `place_of`."""
+    """Return the key of the preserved row: the inverse of `place_of`."""
     return conflict._replace(kind=conflict.kind.split(":", 2)[2])
 
 
 def removal(seq: int) -> str:
-    """The value of a conflict that stands for the removal of the row written by that change."""
+    """Return the value of a conflict that records the removal of the row written at `seq`."""
     return json.dumps({"removes": seq})
 
 

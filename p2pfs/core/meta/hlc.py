@@ -1,8 +1,8 @@
-"""Hybrid logical clock: stamps that follow the wall clock, and never go back even where it does.
+"""A hybrid logical clock, whose timestamps follow the wall clock but never go backward.
 
-Source: Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks", 2014, figure 5. A stamp is one
-int, 48 bits of milliseconds since 1970 above 16 bits of counter; so comparing ints compares stamps, and a
-counter that overflows carries into the milliseconds by itself.
+Source: Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks", 2014, figure 5. A stamp is one integer:
+48 bits of Unix milliseconds above a 16-bit counter. Stamps therefore compare as integers, and a counter overflow
+carries into the milliseconds.
 """
 
 from __future__ import annotations
@@ -11,29 +11,31 @@ from p2pfs import errors
 
 COUNTER_BITS = 16
 MAX_STAMP = 2**63 - 1
-"""Until the year 6429; larger ones do not fit SQLite's integers."""
+"""The largest SQLite integer, which is reached in the year 6429."""
 MAX_AHEAD_MS = 24 * 3600 * 1000
-"""Of a stamp before our wall clock. More is a broken clock, which would win every dispute until that time comes."""
+"""How far a stamp may be ahead of the local wall clock. A later one comes from a broken clock and would win every
+conflict until its time arrives.
+"""
 MAX_FOLLOW_MS = 23 * 3600 * 1000
-"""How far ahead of our wall clock a stamp takes ours with it. Less than MAX_AHEAD_MS, so that what is stamped here
-after such a record is taken by a node whose clock is up to an hour behind ours."""
+"""How far ahead of the wall clock a received stamp can advance this clock. It is less than MAX_AHEAD_MS so that a node
+up to an hour behind still accepts the stamps issued afterward.
+"""
 
 
 def stamp_of(ms: int) -> int:
-    """The lowest stamp of a millisecond."""
+    """Return the lowest stamp of a millisecond."""
     return ms << COUNTER_BITS
 
 
 def ms_of(stamp: int) -> int:
-    """The millisecond of a stamp."""
+    """Return the Unix milliseconds of a stamp."""
     return stamp >> COUNTER_BITS
 
 
 class HybridClock:
-    """One node's clock. `last`: the newest stamp it knows from before, say from its catalog; taken without a
-    check.
+    """One node's clock. `now_ms` is always the wall clock in Unix milliseconds.
 
-    `now_ms` is always wall-clock milliseconds since 1970.
+    `last` is the newest previously known stamp, for example from the catalog. It is not validated.
     """
 
     def __init__(self, now_ms: int, last: int = 0) -> None:
@@ -41,16 +43,16 @@ class HybridClock:
 
     @property
     def last(self) -> int:
-        """The newest stamp given or observed."""
+        """The newest stamp issued or observed."""
         return self._last
 
     def tick(self, now_ms: int) -> int:
-        """A stamp larger than every one given or observed before."""
+        """Return a stamp larger than any issued or observed before."""
         self._last = max(self._last + 1, stamp_of(now_ms))
         return self._last
 
     def observe(self, stamp: int, now_ms: int) -> None:
-        """Remember a stamp of another node, as far as MAX_FOLLOW_MS. Raises Refused when it is over a day ahead."""
+        """Advance to another node's stamp, by at most MAX_FOLLOW_MS. Raises Refused if it is over a day ahead."""
         ahead_ms = ms_of(stamp) - now_ms
         if ahead_ms > MAX_AHEAD_MS:
             raise errors.Refused(

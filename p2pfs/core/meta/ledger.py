@@ -1,8 +1,8 @@
-"""The ledger: rows that are the same for everybody at once, and how they change.
+"""Rows and transactions of the ledger, the strongly consistent table that holds buckets and objects.
 
-Pins are merged without asking anybody. Buckets and what is in them cannot be: who asks any node after a change must
-see it, and of two who want to be first only one may be. So changes have one order for all nodes (`core/raft/state_machine.py`).
-Each says which rows must still be as its writer saw them, and is done as a whole or not at all.
+Pins are merged without coordination. Buckets and objects cannot be: a read on any node must see every completed write,
+and only one of two competing conditional writes may succeed. So Raft orders all changes (`core/raft/state_machine.py`).
+A `Change` is an atomic transaction that names the rows that must be unchanged since its writer read them.
 """
 
 from __future__ import annotations
@@ -14,26 +14,28 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 
 MAX_ROWS = 1100
-"""Of one change: a page of a thousand, and what goes with it."""
+"""Limit for one transaction: a page of 1,000 rows plus related rows."""
 MAX_KEY_BYTES = 1024
 MAX_VALUE_BYTES = 16 * 1024
 LAST = 2**63 - 1
-"""No change has a larger number."""
+"""The largest sequence number."""
 FIRST_VERSION = -(2**63)
-"""No row has a smaller version."""
+"""The smallest row version."""
 THERE = -1
-"""In a condition, for the number of the change that made a row: any."""
+"""In a precondition, matches an existing row with any sequence number."""
 ABSENT = 0
 FULL = "full"
-"""The kind of the place that a change is refused for when its bucket may not hold so much; without a bucket:
-when the leader's disk is full."""
+"""The kind of the row key reported when a transaction would exceed its bucket's quota. Without a bucket it means that
+the leader's disk is full.
+"""
 INCIDENT = "incident"
-"""The kind of a row that says that acknowledged changes may be lost. While there is one, buckets are closed and no
-node collects garbage."""
+"""The kind of a row recording that acknowledged changes may be lost. While one exists, buckets are unavailable and no
+node collects garbage.
+"""
 
 
 class RowKey(NamedTuple):
-    """Where a row is. Rows of one kind and bucket are in the order of their keys' UTF-8 bytes."""
+    """A row's primary key. Rows of the same kind and bucket are sorted by the UTF-8 bytes of `key`."""
 
     kind: str
     bucket: str = ""
@@ -42,43 +44,45 @@ class RowKey(NamedTuple):
 
 
 class Row(NamedTuple):
-    """What is there, or, without a value, that it was removed."""
+    """A ledger row, or a tombstone if it has no value."""
 
     place: RowKey
     seq: int
-    """The number of the change that made it so."""
+    """The sequence number of the transaction that last wrote it."""
     value: str | None
-    """A JSON object. `cid`, `blocks` and `replicas` of one are kept; `size` counts for its bucket."""
+    """A JSON object. Its `cid`, `blocks` and `replicas` keep content alive, and `size` counts toward the bucket's
+    usage.
+    """
 
     def to_wire(self) -> list[Any]:
-        """A JSON array."""
+        """Encode as a JSON array."""
         return [*self.place, self.seq, self.value]
 
     @classmethod
     def from_wire(cls, value: object) -> Row:
-        """Raises ProtocolError."""
+        """Validate and decode a parsed JSON array. Raises ProtocolError."""
         if not isinstance(value, list) or len(value) != 6:
             raise errors.ProtocolError("a row of the ledger has six fields")
         return cls(_place(value[:4]), _number(value[4]), _text(value[5]))
 
 
 class Change(NamedTuple):
-    """Rows that become something else if all that was seen still holds."""
+    """A transaction: rows to write or delete if all preconditions hold."""
 
     rows: tuple[tuple[RowKey, str | None], ...]
     seen: tuple[tuple[RowKey, int], ...] = ()
-    """By place the row's `seq`, or ABSENT, or THERE."""
+    """Preconditions: the expected `seq` of each row, or ABSENT, or THERE."""
     empty: tuple[tuple[str, str], ...] = ()
-    """Kinds and buckets of which there may be no row."""
+    """Preconditions: pairs of kind and bucket that must have no rows."""
 
     @property
     def weight(self) -> int:
-        """Of its rows together, or of its conditions if those weigh more: a message takes at most twice as much."""
+        """The larger of the encoded sizes of the rows and of the preconditions. A message needs at most twice this."""
         rows = sum(weight(*row) for row in self.rows)
         return max(rows, sum(weight(place, None) for place, _ in self.seen))
 
     def to_wire(self) -> dict[str, Any]:
-        """A JSON object."""
+        """Encode as a JSON object."""
         return {
             "rows": [[*place, value] for place, value in self.rows],
             "seen": [[*place, seq] for place, seq in self.seen], "empty": [list(them) for them in self.empty],
@@ -86,7 +90,7 @@ class Change(NamedTuple):
 
     @classmethod
     def from_wire(cls, value: object) -> Change:
-        """Raises ProtocolError, and TooBig for a change of too many rows."""
+        """Validate and decode a parsed JSON object. Raises ProtocolError, or TooBig for too many rows."""
         rows, seen, empty = map(value.get, cls._fields) if isinstance(value, dict) else (None, None, None)
         if not (isinstance(rows, list) and isinstance(seen, list) and isinstance(empty, list)):
             raise errors.ProtocolError(f"a change of the ledger has lists of {', '.join(cls._fields)}")
@@ -100,7 +104,7 @@ class Change(NamedTuple):
 
 
 def weight(place: RowKey, value: str | None) -> int:
-    """No fewer bytes than a row takes in a message, where a letter may take six."""
+    """Return an upper bound on a row's size in a message, where an escaped character may take six bytes."""
     return 64 + len(json.dumps(f"{place.kind}{place.bucket}{place.key}{value}"))
 
 
@@ -138,29 +142,29 @@ def _text(value: object) -> str | None:
 
 
 class Overlay:
-    """Decides one change after the other, each as if those before it had been made already."""
+    """Evaluates a batch of transactions in order, each as if the earlier ones had been applied."""
 
     def __init__(self, before: Mapping[RowKey, int], seq: int) -> None:
-        """`before`: by place the `seq` of rows that are there; `seq`: the number that all of these changes get."""
+        """`before` has the `seq` of each existing row. All transactions of the batch get the sequence number `seq`."""
         self._before = before
         self._seq = seq
         self._now: dict[RowKey, str | None] = {}
 
     @property
     def rows(self) -> list[Row]:
-        """What is to be written."""
+        """The rows to write for the accepted transactions."""
         return [Row(place, self._seq, value) for place, value in self._now.items()]
 
     def is_there(self, place: RowKey) -> int:
-        """The row's `seq`, or ABSENT."""
+        """Return the row's `seq`, or ABSENT."""
         if place in self._now:
             return ABSENT if self._now[place] is None else self._seq
         return self._before.get(place, ABSENT)
 
     def take(self, change: Change, full: Iterable[tuple[str, str]] = ()) -> RowKey | None:
-        """Make a change; the place that is not as it was seen if there is one, and then nothing is changed.
+        """Apply a transaction and return None, or change nothing and return the key of a failed precondition.
 
-        `full`: those of `change.empty` of which there were rows.
+        `full` lists the members of `change.empty` that had rows before the batch.
         """
         for place, seq in change.seen:
             found = self.is_there(place)

@@ -1,8 +1,8 @@
 """The ledger as JSON lines: the format of a node's second copy (`ledger.jsonl`) and of exports.
 
-After a header come rows, each with its checksum, and checkpoints. A later row replaces an earlier one with the same
-place, and a row without a value removes it. A checkpoint has the digest of all rows that exist at that point, so a
-reader can tell a complete dump from one that lacks lines. docs/STORE.md describes the fields.
+A header is followed by rows, each with its checksum, and checkpoints. A later row replaces an earlier one with the same
+key, and a row without a value deletes it. A checkpoint has the digest of all rows that exist at that point, so a reader
+can detect missing lines. docs/STORE.md describes the fields.
 """
 
 from __future__ import annotations
@@ -32,32 +32,32 @@ class DumpCheckpoint(NamedTuple):
 
 
 def checksum(*fields: object) -> int:
-    """Of strings, integers and None: XXH3 of their text, joined by NUL."""
+    """Return the XXH3 of the fields' text, joined by NUL. Fields are strings, integers or None."""
     return xxhash.xxh3_64_intdigest("\0".join(map(str, fields)).encode("utf-8", "surrogatepass")) & DIGEST_MASK
 
 
 def row_checksum(row: Row) -> int:
-    """Equal on all nodes that have applied the same changes."""
+    """Return a checksum that is equal on all nodes that have applied the same changes."""
     return checksum(*row.place, row.seq, row.value)
 
 
 def header_line(**fields: str) -> bytes:
-    """The first line."""
+    """Encode the first line of a dump."""
     return _line({"format": FORMAT, "version": VERSION, **fields})
 
 
 def row_line(row: Row) -> bytes:
-    """A row, or the removal of one."""
+    """Encode a row or a tombstone with its checksum."""
     return _line([*row.to_wire(), row_checksum(row)])
 
 
 def checkpoint_line(checkpoint: DumpCheckpoint) -> bytes:
-    """The line that vouches for the rows before it."""
+    """Encode a checkpoint, which verifies the rows before it."""
     return _line({**checkpoint._asdict(), "checksum": checksum(_line(checkpoint).decode())})
 
 
 def parse_header(line: bytes) -> dict[str, Any]:
-    """Raises Corrupt for anything but a header, and Refused for one of a later version."""
+    """Parse the first line. Raises Corrupt if it is not a header, and Refused for an unsupported version."""
     found = _parse(line)
     if not isinstance(found, dict) or found.get("format") != FORMAT:
         raise errors.Corrupt("the first line is not the header of a p2pfs ledger")
@@ -67,7 +67,7 @@ def parse_header(line: bytes) -> dict[str, Any]:
 
 
 def parse_line(line: bytes) -> Row | DumpCheckpoint:
-    """Any line but the first. Raises Corrupt."""
+    """Parse and verify any line but the first. Raises Corrupt."""
     found = _parse(line)
     if isinstance(found, list):
         try:

@@ -1,8 +1,9 @@
-"""Object lock: versions that stay until a date, or until somebody says so, whoever wants to remove them.
+"""S3 Object Lock rules: retention periods and legal holds, which protect versions from deletion.
 
-A bucket's row may have a `lock`, with the default for new versions; an object's row one with what holds for it:
+A bucket's row may have a `lock` with the default for new versions, and an object's row one for that version:
+
     bucket   is_on, mode, and days or years
-    object   mode, until (milliseconds since 1970), and hold
+    object   mode, until (Unix milliseconds), and hold
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 GOVERNANCE, COMPLIANCE = "GOVERNANCE", "COMPLIANCE"
-"""Who administers may end the first before its time; nobody the second."""
+"""An administrator may end GOVERNANCE retention early. Nobody may end COMPLIANCE retention."""
 MODES = (GOVERNANCE, COMPLIANCE)
 DAY_MS = 24 * 3600 * 1000
 DAYS_OF_YEAR = 365
@@ -20,7 +21,7 @@ Lock = Mapping[str, Any]
 
 
 def by_default(bucket: Mapping[str, Any], new: dict[str, Any]) -> dict[str, Any]:
-    """The value of a new version, locked as its bucket wants it where it says nothing itself."""
+    """Return a new version's value with the bucket's default retention, unless it has its own."""
     rule, own = bucket.get("lock", {}), new.get("lock", {})
     if "mode" not in rule or "mode" in own:
         return new
@@ -29,9 +30,9 @@ def by_default(bucket: Mapping[str, Any], new: dict[str, Any]) -> dict[str, Any]
 
 
 def holds(lock: Lock, now_ms: int | None, may_bypass: bool = False) -> bool:
-    """Has the version to stay? `may_bypass`: for somebody who may end GOVERNANCE, and wants to.
+    """Return whether the lock forbids deletion. `may_bypass` means an authorized request to bypass GOVERNANCE.
 
-    `now_ms`: the confirmed time; without one, no retention is over.
+    `now_ms` is the confirmed cluster time. If it is None, no retention has expired.
     """
     if lock.get("hold"):
         return True
@@ -39,7 +40,7 @@ def holds(lock: Lock, now_ms: int | None, may_bypass: bool = False) -> bool:
 
 
 def may_become(lock: Lock, other: Lock, now_ms: int | None, may_bypass: bool) -> bool:
-    """May the retention of a version be changed so? To make it longer is always allowed."""
+    """Return whether a version's retention may change from `lock` to `other`. Extending it is always allowed."""
     if other.get("mode") == lock.get("mode") and other.get("until", 0) >= lock.get("until", 0):
         return True
     return not holds({**lock, "hold": False}, now_ms, may_bypass)

@@ -1,8 +1,8 @@
-"""Pins: the records of the catalog, which all nodes merge without asking each other.
+"""Pins, the records of the catalog, and the rules by which nodes merge them without coordination.
 
-Last writer wins: of two records with one key the `newer` one stays, by a total order that every node computes
-alike, so merging is commutative, associative and idempotent. What two catalogs differ in is found by digests
-of 256 buckets: the XOR of the digests of their records, which can be kept up as records come and go.
+The last writer wins: of two records with the same key, the `newer` one is kept. All nodes compute the same total order,
+so merging is commutative, associative and idempotent. Anti-entropy compares the digests of 256 partitions (`BUCKETS`).
+A partition's digest is the XOR of its records' digests, so it can be updated incrementally.
 """
 
 from __future__ import annotations
@@ -21,61 +21,64 @@ from p2pfs.core.meta.hlc import MAX_STAMP, ms_of
 
 BUCKETS = 256
 DIGEST_BYTES = 16
-"""Of one record."""
+"""Size of a record's digest."""
 MAX_NAME_BYTES = 1024
 MAX_REPLICAS = 1024
 CLOCK_SLACK_MS = 60_000
-"""By how much the clocks of two nodes may differ where a stamp is compared with a time that another clock gave."""
+"""Clock skew allowed when a timestamp is compared with a time from another node's clock."""
 MAX_COUNT = 2**53 - 1
-"""Of bytes, blocks, seconds: what every JSON parser takes as it is."""
+"""Limit for counts of bytes, blocks and seconds: the largest integer that every JSON parser reads exactly."""
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _ORIGIN = re.compile(r"[0-9A-Za-z._-]{1,128}")
 
 Key = tuple[CID, str]
-"""Root and name: one root may be kept under several names, and one name may have stood for several roots."""
+"""A root CID and a name. A root may have several names, and a name may have referred to several roots."""
 
 
 class Pin(NamedTuple):
-    """The record "this root is wanted", or, removed, that it no longer is."""
+    """A catalog record that keeps a root alive, or the tombstone of such a record."""
 
     cid: CID
     name: str
-    """Any text of up to 1024 bytes without control characters; empty: no name."""
+    """Up to 1024 bytes of text without control characters; empty for an unnamed pin."""
     size: int
-    """Bytes of the file, or of all files of the directory."""
+    """Size in bytes of the file, or of all files in the directory."""
     sha256: str | None
-    """Plain SHA-256 of the file, 64 hex digits; None for a directory, and where it is not known."""
+    """SHA-256 of the file's content as 64 hex digits; None for a directory or if unknown."""
     replicas: int
     blocks: int
-    """Distinct blocks of the DAG."""
+    """Number of distinct blocks in the DAG."""
     created: int
-    """Wall clock at the storing node, whole seconds since 1970."""
+    """Unix time in whole seconds on the node that stored it."""
     stamp: int
     """Hybrid logical clock (`core.meta.hlc`)."""
     origin: str
     """Id of the node that wrote this record."""
     removed: bool = False
-    """A tombstone. Of a record that expires the confirmed time says it, see `at`: nodes do not compare that."""
+    """Marks a tombstone. For an expiring record it is derived from the confirmed time (see `at`) and is not compared
+    between nodes.
+    """
     expires: int | None = None
-    """When it is removed by itself, milliseconds since 1970; None: never. Records without it are as they always were,
-    byte for byte: versions that do not know it compare the same digests."""
+    """Expiry in Unix milliseconds; None for never. A record without it is encoded exactly as before the field existed,
+    so older versions compute the same digest.
+    """
 
     @property
     def key(self) -> Key:
-        """What at most one record of a catalog has."""
+        """The record's unique key in a catalog."""
         return self.cid, self.name
 
     @property
     def removed_ms(self) -> int:
-        """Of a tombstone: since when it is one."""
+        """When a tombstone's record was removed or expired."""
         return ms_of(self.stamp) if self.expires is None else self.expires
 
     def at(self, now_ms: int) -> Pin:
-        """The record as it is at that time of the cluster."""
+        """Return the record as of cluster time `now_ms`: a tombstone if it has expired."""
         return self if self.expires is None else self._replace(removed=self.expires <= now_ms)
 
     def to_wire(self) -> dict[str, Any]:
-        """A JSON object."""
+        """Encode as a JSON object."""
         row = self._asdict() | {"cid": str(self.cid)}
         if self.expires is None:
             del row["expires"]
@@ -85,7 +88,7 @@ class Pin(NamedTuple):
 
     @classmethod
     def from_wire(cls, value: object) -> Pin:
-        """Check a parsed JSON value. Fields that are not known here are ignored. Raises ProtocolError."""
+        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("a catalog record is no object")
         missing = [field for field in cls._fields if field not in value and field != "expires"]
@@ -98,9 +101,10 @@ class Pin(NamedTuple):
         return pin._replace(removed=False, expires=_between(0, MAX_COUNT)("expires", expires))
 
     def to_bytes(self) -> bytes:
-        """The record's canonical form: `to_wire` as compact JSON with sorted keys, one line without its end.
+        """Return the canonical encoding: `to_wire` as compact JSON with sorted keys and no newline.
 
-        Spelled out, since every record that is read is compared with its digest: `json.dumps` takes thrice as long.
+        It is formatted directly because every record read is checked against its digest, and `json.dumps` takes three
+        times as long.
         """
         expires = "" if self.expires is None else f'"expires":{self.expires},'
         removed = "true" if self.removed and self.expires is None else "false"
@@ -113,9 +117,9 @@ class Pin(NamedTuple):
 
 
 def newer(a: Pin, b: Pin) -> bool:
-    """Does `a` replace `b`? A total order over records: stamp, origin, whether it expires, then the bytes.
+    """Return whether `a` supersedes `b`. Records are ordered by stamp, origin, presence of an expiry, then encoding.
 
-    An older version hands on a record that expires as one that does not.
+    The expiry counts because older versions drop it when they forward a record.
     """
     ours, theirs = ((it.stamp, it.origin, it.expires is not None) for it in (a, b))
     if ours != theirs:
@@ -124,56 +128,57 @@ def newer(a: Pin, b: Pin) -> bool:
 
 
 def bucket_of(key: Key) -> int:
-    """The bucket of a key, 0 to 255."""
+    """Return the anti-entropy partition of a key, 0 to 255."""
     return xxhash.xxh3_64_intdigest(key[0].encode() + key[1].encode("utf-8")) % BUCKETS
 
 
 def record_digest(pin: Pin) -> int:
-    """128 bits of the record's canonical bytes. Finds differences by accident, not by malice."""
+    """Return a 128-bit hash of the canonical encoding. It detects accidental differences, not deliberate ones."""
     return xxhash.xxh3_128_intdigest(pin.to_bytes())
 
 
 def split_digests(body: bytes) -> set[bytes]:
-    """The digests of records in a BUCKET or an answer to one. Raises ProtocolError."""
+    """Split the body of a BUCKET request or response into record digests. Raises ProtocolError."""
     if len(body) % DIGEST_BYTES:
         raise errors.ProtocolError(f"{len(body)} bytes are no list of {DIGEST_BYTES}-byte digests")
     return {body[start : start + DIGEST_BYTES] for start in range(0, len(body), DIGEST_BYTES)}
 
 
-# --- how long tombstones live ------------------------------------------------------------------------
+# --- tombstone lifetime ---
 
 def horizon_ms(now_ms: int, life_s: float) -> int:
-    """Tombstones from before this time may go: `life_s` ago, rounded down so that all nodes let them go together.
+    """Return the time before which tombstones may be purged: `life_s` ago, rounded down so that all nodes agree.
 
-    To a whole day (UTC), or to a tenth of a life of less than ten days.
+    It is rounded to a whole UTC day, or to a tenth of the lifetime if that is under ten days.
     """
     step_ms = int(min(24 * 3600.0, life_s / 10) * 1000)
     return max(0, (now_ms - int(life_s * 1000)) // step_ms * step_ms)
 
 
 def is_past(pin: Pin, purged_ms: int) -> bool:
-    """Is it a tombstone that a catalog which was purged until then has no use for? (Unless it has the live record.)"""
+    """Return whether `pin` is a tombstone that a catalog purged up to `purged_ms` needs only if it has the live record.
+    """
     return pin.removed and pin.removed_ms < purged_ms
 
 
 class Sight(NamedTuple):
-    """Until when one node has seen what others had, as far as it matters where it meets one of them."""
+    """A node's anti-entropy watermarks with respect to one peer: up to when it has seen other nodes' records."""
 
     direct_ms: int
-    """The two were equal last then; 0: never."""
+    """When the two catalogs were last in sync; 0 for never."""
     holder_ms: int
-    """Until when it has seen what the other one had, itself or through others; 0: never."""
+    """Up to when it has seen the peer's records, directly or through other nodes; 0 for never."""
     origins: Mapping[str, int] | None
-    """The same of everybody who may have written a record; None: not known, then the two of them count alone."""
+    """The same watermark for every node that may have written a record. If None, only `holder_ms` is used."""
 
 
 def outlived(records: Iterable[Pin], others: Iterable[Pin], sight: Sight, purged_ms: int) -> list[Pin]:
-    """Those live `records` of one node that were removed elsewhere, where even their tombstones are gone by now.
+    """Return the live `records` of one node that were removed elsewhere and whose tombstones are already purged.
 
-    The other one has the records `others` and that `sight`, and has let go of tombstones from before `purged_ms`. When
-    that is later than the two were equal, then what it has seen and lacks was removed. It has seen a record for sure
-    when it saw later what the holder had *and* what the writer had: the one may have got it later than it was written,
-    the other may have lost it.
+    The other node has the records `others` and the watermarks `sight`, and has purged tombstones older than
+    `purged_ms`. If that is later than the last sync of the two, a record that it has seen and no longer has was
+    removed. It has certainly seen a record only if its watermarks for *both* the holder and the writer are later than
+    the record: the holder may have received it late, and the writer may have lost it.
     """
     if sight.direct_ms - CLOCK_SLACK_MS >= purged_ms:
         return []
@@ -190,7 +195,7 @@ def outlived(records: Iterable[Pin], others: Iterable[Pin], sight: Sight, purged
 
 
 def check_name(name: str) -> str:
-    """The name, if a pin may have it. Raises ProtocolError, with a reason fit for people."""
+    """Return `name` if it is a valid pin name. Raises ProtocolError with a message for the user."""
     try:
         size = len(name.encode("utf-8"))
     except UnicodeEncodeError:
@@ -202,7 +207,7 @@ def check_name(name: str) -> str:
     return name
 
 
-# --- checks of the fields of a foreign record --------------------------------------------------------
+# --- field validation for received records ---
 
 def _bad(field: str, value: object) -> errors.ProtocolError:
     return errors.ProtocolError(f"a catalog record's {field} cannot be {ascii(value)[:60]}")

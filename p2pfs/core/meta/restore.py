@@ -26,54 +26,55 @@ PAGE = 500
 
 RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED = "restored", "replaced", "removed", "unchanged", "discarded"
 KEPT, SKIPPED, MISSING = NOT_APPLIED = "kept", "skipped", "missing"
-"""The cluster's own row stays; the row cannot be written; its blocks are not all there."""
+"""Not applied: the cluster's own row is kept, the row cannot be written, or some of its blocks are missing."""
 OUTCOMES = (RESTORED, REPLACED, REMOVED, UNCHANGED, DISCARDED, *NOT_APPLIED)
 DISPLACED = "displaced-"
-"""Begins the history of conflicts that an import or a restore made of what it replaced."""
+"""Prefix of the history name of conflicts that preserve what an import or a restore replaced."""
 MAX_LOAD_ROWS = 200
-"""Of one LOAD; its answer names them all."""
+"""Limit for one LOAD request, whose response lists every row."""
 
 
 class RestoreTarget(Protocol):
-    """The current rows."""
+    """Read access to the current rows of the ledger."""
 
     def row(self, place: RowKey) -> Row | None:
-        """The row at a place."""
+        """Return the row with this key, if any."""
 
     def after(self, place: RowKey, limit: int, until: str | None = None) -> list[Row]:
-        """The next rows of a kind and bucket."""
+        """Return up to `limit` following rows of the same kind and bucket."""
 
 
 class MergePolicy(NamedTuple):
-    """What may be replaced."""
+    """Which existing data a restore may replace."""
 
     settings: bool = False
-    """Settings of a bucket and attributes of a version. They have no date, so either side may be the newer one."""
+    """Replace bucket settings and version attributes. They have no timestamp, so either side may be newer."""
     force: bool = False
-    """Newer objects and access keys, too. Never what is locked."""
+    """Also replace newer objects and access keys, but never locked versions."""
 
 
 class Plan(NamedTuple):
-    """What becomes of one row."""
+    """The outcome of restoring one row, and the transaction that achieves it."""
 
     outcome: str
     reason: str = ""
     change: Change = Change(())
     displaced: tuple[Row, ...] = ()
-    """Rows whose values are gone after the change."""
+    """Rows whose values the transaction overwrites or deletes."""
     is_forced: bool = False
-    """What is displaced may be newer than what replaces it."""
+    """The displaced rows may be newer than their replacement."""
 
 
 class Scope(NamedTuple):
-    """Limits an operation to a bucket, or to the keys in it with a prefix. Empty: everything, with the access keys."""
+    """Limits an operation to a bucket or a key prefix in it. An empty scope covers everything, including access keys.
+    """
 
     bucket: str = ""
     prefix: str = ""
 
     @classmethod
     def parse(cls, text: str) -> Scope:
-        """From `s3://BUCKET/PREFIX`, or from an empty text. Raises UsageError."""
+        """Parse `s3://BUCKET/PREFIX` or an empty string. Raises UsageError."""
         try:
             text.encode()
         except UnicodeEncodeError:
@@ -84,7 +85,9 @@ class Scope(NamedTuple):
         return scope
 
     def includes(self, place: RowKey) -> bool:
-        """A prefix excludes the bucket's own row, and parts, which are not stored under their object's key."""
+        """Return whether a row is in scope. A prefix excludes the bucket's row, and parts, which are not stored under
+        their object's key.
+        """
         if not self.bucket:
             return True
         if place.kind == BUCKET:
@@ -95,12 +98,12 @@ class Scope(NamedTuple):
 
 
 def is_transient(kind: str) -> bool:
-    """Rows that describe the state of one cluster, and that an import passes over."""
+    """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
     return kind in (UPLOAD, PART, INCIDENT) or kind.startswith(conflicts.PREFIX)
 
 
 def describe(row: Row) -> dict[str, str]:
-    """`kind`, `name` and `version_id` of a row, as users know them."""
+    """Return a row's `kind`, `name` and `version_id` as shown to users."""
     kind, bucket, key, version = row.place
     name = f"{SCHEME}{key}" if kind == BUCKET else f"{SCHEME}{bucket}/{key}" if bucket else key
     version_id = ""
@@ -112,7 +115,7 @@ def describe(row: Row) -> dict[str, str]:
 
 
 def parse_value(row: Row) -> dict[str, Any]:
-    """As `value_of`, for a row from outside. Raises Malformed."""
+    """Parse the value of an untrusted row. Raises Malformed."""
     try:
         return wire.parse_json((row.value or "").encode(), dict)
     except (errors.ProtocolError, UnicodeEncodeError):
@@ -120,7 +123,7 @@ def parse_value(row: Row) -> dict[str, Any]:
 
 
 def content_of(row: Row) -> CID | None:
-    """The root of a row's content. Raises Malformed."""
+    """Return the root CID of a row's content, if it has any. Raises Malformed."""
     value = parse_value(row)
     try:
         return CID.parse(str(value["cid"])) if "cid" in value else None
@@ -129,7 +132,7 @@ def content_of(row: Row) -> CID | None:
 
 
 def check(row: Row) -> None:
-    """Raises Malformed unless nodes can work with this row."""
+    """Raise Malformed unless the row has the fields that nodes rely on."""
     (kind, bucket, key, version), value = row.place, parse_value(row)
     content_of(row)
     numbers = [value.get(name, 0) for name in ("at", "id", "size", "blocks", "replicas", "quota")]
@@ -149,7 +152,7 @@ def check(row: Row) -> None:
 
 
 def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> Plan:
-    """How to bring back a checked row."""
+    """Plan the restore of a row that has passed `check`."""
     kind = row.place.kind
     if kind == BUCKET:
         return _write_bucket(table.row(row.place), row, policy)
@@ -168,10 +171,10 @@ def plan_write(table: RestoreTarget, row: Row, policy: MergePolicy) -> Plan:
 
 
 def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> Plan:
-    """How to repeat a removal. It has to be settled before the other conflicts of its key, which it looks at."""
+    """Plan the replay of a removal. Resolve it before the other conflicts of its key, because it reads them."""
     place = conflicts.original_place(conflict.place)
     target = table.row(place)
-    if place.kind == VERSION:  # its id identifies it, even if it has become the current version
+    if place.kind == VERSION:  # The id identifies it even if it has become the current version.
         target = _Versions(table, place).find(-place.version)
     elif target is not None and target.seq != seq:
         return Plan(UNCHANGED, "it was written again after the removal")
@@ -183,7 +186,7 @@ def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> Plan:
             return Plan(KEPT, "the bucket is not empty")
         change = Change(((place, None),), ((place, seq),), empty)
         return Plan(REMOVED, "", change, () if is_transient(place.kind) else (target,))
-    # A version that became current, or stopped being so, left one place for another: that is no deletion.
+    # A version that became or ceased to be current moved to another row, which is not a deletion.
     moved_to = _version_place(target) if place.kind == OBJECT else RowKey(OBJECT, place.bucket, place.key)
     moved = table.row(conflicts.place_of(history_of(conflict.place), moved_to))
     if moved is not None and value_of(moved).get("id") == _id(target):
@@ -194,7 +197,7 @@ def plan_removal(table: RestoreTarget, conflict: Row, seq: int) -> Plan:
 
 
 def history_of(conflict: RowKey) -> str:
-    """The history that a conflict comes from."""
+    """Return the name of the history that a conflict comes from."""
     return conflict.kind.split(":", 2)[1]
 
 
@@ -280,7 +283,7 @@ class _Versions:
         return next((row for row in self._all(PAGE) if value_of(row).get("is_null")), None)
 
     def change(self, added: Row | None, removed: tuple[Row, ...]) -> Change:
-        """Add and remove versions, and move the one that becomes current and the one that stops being so."""
+        """Add and remove versions, moving rows between `object` and `version` if the current version changes."""
         count = len(removed) + 1
         before = {row.place: row for row in (*islice(self._all(count), count), *removed)}
         gone = {row.place for row in removed}

@@ -1,4 +1,4 @@
-"""How much is in a directory, as `du --apparent-size` counts it."""
+"""Computes the size of a directory tree, as `du --apparent-size` does."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from p2pfs.core.meta.pins import MAX_COUNT
 
 
 def content_size(load: Load, root: CID) -> int:
-    """Bytes of all files below a directory; one that is there twice counts twice. Raises Malformed."""
+    """Return the total bytes of all files below a directory, counting each occurrence. Raises Malformed."""
     known: dict[CID, int] = {}
     stack = [root]
     while stack:
@@ -27,7 +27,7 @@ def content_size(load: Load, root: CID) -> int:
 
 
 def _size(load: Load, entry: Entry, known: dict[CID, int]) -> int | None:
-    """Of an entry; None: of a directory that was not looked at yet."""
+    """Return an entry's size, or None for a directory that has not been visited yet."""
     if entry.cid.is_leaf:
         return entry.tsize
     if entry.cid not in known:

@@ -1,8 +1,9 @@
-"""The first keeper of a cluster: how one member begins the ledger, and no two of them do.
+"""Bootstraps the Raft group, ensuring that only one member, the founder, creates the ledger.
 
-The founder asks all members that it knows, and all that those know: each has to answer. Two founders so ask each other,
-and one that is founding itself promises nothing. Who is asked knows the founder from then on, and tells other founders
-that had not heard of it. The promise's end is for founders that died: no safety hangs on a clock.
+The founder needs a promise from every member that it knows and from every member that those know. Two founders
+therefore contact each other, and a founder makes no promises. A contacted member remembers the founder and reports it
+to later founders. Promises expire only so that a crashed founder does not block others; safety does not depend on
+clocks.
 """
 
 from __future__ import annotations
@@ -13,21 +14,21 @@ from typing import NamedTuple
 from p2pfs.core.raft.log import AppliedState, Saved
 
 PROMISE_S = 30.0
-"""For so long a member that promised itself to a founder promises nothing to others, and founds nothing."""
+"""How long a promise prevents a member from promising to another founder or becoming one itself."""
 
 
 class BootstrapReply(NamedTuple):
-    """What a member says to one that wants to begin the ledger."""
+    """A member's response to a founder."""
 
     is_promised: bool
     voters: tuple[str, ...]
-    """Not empty: there is a ledger, and these are its keepers."""
+    """The voters, if a ledger already exists."""
     members: tuple[str, ...]
-    """All that it knows and that have not left, itself and each founder that asked it among them."""
+    """All known members that have not left, including the sender and every founder that has contacted it."""
 
 
 class Bootstrap:
-    """One member's part, as founder and as one that is asked. Ids are those of members."""
+    """One member's bootstrap state, both as founder and as responder. Ids are member ids."""
 
     def __init__(self, me: str) -> None:
         self._me = me
@@ -38,7 +39,8 @@ class Bootstrap:
         self._agreed: set[str] = set()
 
     def begin(self, now_s: float, members: Iterable[str]) -> bool:
-        """Want to begin the ledger, knowing these members. False: this one has promised itself to another founder."""
+        """Start a bootstrap with the known `members`. Return False if this node has made a promise to another founder.
+        """
         if self._promised and now_s < self._until_s:
             return False
         self._promised, self._is_founder = "", True
@@ -46,25 +48,25 @@ class Bootstrap:
         return True
 
     def end(self) -> None:
-        """It begins no ledger, or has written it: it may promise again, and say that there is one."""
+        """Abandon the bootstrap, or finish it once the ledger is written. The node may then make promises again."""
         self._is_founder = False
 
     @property
     def to_ask(self) -> set[str]:
-        """Who has not promised yet. When it is empty, and only then, write `founded` and then `end`.
+        """The members that have not promised yet. Only when this is empty, write `founded` and then call `end`.
 
-        Who is away has to come back, or to be struck from the members, and all begins again.
+        An unreachable member must return or be forgotten, and the bootstrap must then start over.
         """
         return self._asked - self._agreed
 
     def answered(self, member: str, reply: BootstrapReply) -> None:
-        """Note an answer to the question that this founding asked. Replies with `voters` are the caller's to follow."""
+        """Record a reply to the current attempt. The caller handles replies that have `voters`."""
         if self._is_founder and reply.is_promised and not reply.voters:
             self._agreed.add(member)
         self._asked |= set(reply.members)
 
     def be_asked(self, now_s: float, founder: str, voters: tuple[str, ...], members: Iterable[str]) -> BootstrapReply:
-        """Answer a founder. `voters`: the keepers of the ledger that is here, if any; `members`: as of `begin`."""
+        """Respond to a founder. `voters` are those of the local ledger, if any; `members` is as in `begin`."""
         is_free = not self._promised or now_s >= self._until_s or self._promised == founder
         is_promised = not voters and not self._is_founder and is_free
         if is_promised:
@@ -73,10 +75,10 @@ class Bootstrap:
 
 
 def founded(keeper: str) -> Saved:
-    """What the founder writes: it is the only keeper of an empty ledger."""
+    """Return the founder's initial state: it is the only voter of an empty ledger."""
     return Saved(level=AppliedState(voters=(keeper,)))
 
 
 def restarted(voters: tuple[str, ...], term: int) -> Saved:
-    """What a node writes in place of a table that it gave up: all rows have to come from a history with that term."""
+    """Return the state that replaces a discarded table. All rows must be fetched from a history that has `term`."""
     return Saved(level=AppliedState(0, term, voters, patched=-1))

@@ -1,4 +1,4 @@
-"""What a keeper wants of its owner: to write, to send and to apply."""
+"""The side effects that the Raft state machine asks its caller to perform: write, send and apply."""
 
 from __future__ import annotations
 
@@ -9,57 +9,57 @@ from p2pfs.core.raft.messages import AppendEntries, Message
 
 
 class NotLeader(Exception):
-    """Only the clerk can do that."""
+    """The operation needs the leader, and this node is not leading or is transferring leadership."""
 
     def __init__(self, leader: str) -> None:
         super().__init__(f"the clerk is {leader or 'not known'}")
         self.leader = leader
-        """Its id; empty: not known."""
+        """The leader's id; empty if it is unknown."""
 
 
 class Write(NamedTuple):
-    """For the disk, in one synced transaction. Also when it says what is there already: earlier ones need the sync."""
+    """State to persist in one synced transaction. Sync even if nothing changes: earlier writes rely on it."""
 
     term: int
     vote: str
     cut: int | None = None
-    """Entries after this seq go, before the new ones come."""
+    """Delete the entries after this index before appending the new ones."""
     entries: tuple[LogEntry, ...] = ()
 
 
 class Step(NamedTuple):
-    """What the owner does now, in this order."""
+    """The effects of one call, which the caller performs in field order."""
 
     write: Write | None = None
     messages: tuple[tuple[str, Message], ...] = ()
-    """To whom, and what; `hasty` ones may go while the disk writes."""
+    """Pairs of recipient and message. Those that `hasty` splits off may be sent during the disk write."""
     apply: tuple[LogEntry, ...] = ()
-    """Committed commands for the table, in one transaction with `level`; entries up to there leave the log on disk. No
-    sync is needed.
+    """Committed entries to apply in one transaction with `level`, which also deletes them from the log on disk. No sync
+    is needed.
     """
     level: AppliedState | None = None
-    """What the table notes of itself."""
+    """The applied state to store with the table."""
     takes_page: bool = False
-    """Put the page's rows into the transaction of `write`, and `level` with them."""
+    """Store the snapshot chunk's rows and `level` in the same transaction as `write`."""
     lags: str = ""
-    """This node lags too far: bring it level from there, unless somebody is at it."""
+    """If set, this node lags too far and must catch up from the named node, unless it is already catching up."""
     superseded_by: int = 0
-    """Not 0: the history of the leader of that term has replaced this node's. Set the ledger aside with all that it
-    has, and go on with an empty one under a new id (`keepers_founding.restarted`).
+    """If nonzero, the history of this term's leader has replaced the local one. Set the whole ledger aside and continue
+    with an empty one under a new id (`bootstrap.restarted`).
     """
     unlogged: tuple[LogEntry, ...] = ()
-    """Those of `apply` that a learner took without writing them to its log."""
+    """The entries in `apply` that a learner accepted without writing them to its log."""
 
     def hasty(self) -> tuple[Step, Step]:
-        """What the clerk sends, and the rest. Other disks then write at the same time as its own."""
+        """Split into AppendEntries messages and the rest, so that followers write in parallel with the leader."""
         first = tuple(it for it in self.messages if isinstance(it[1], AppendEntries))
         rest = tuple(it for it in self.messages if not isinstance(it[1], AppendEntries))
         return Step(messages=first), self._replace(messages=rest)
 
     def then(self, other: Step) -> Step:
-        """Both as one: this one was returned first, and nothing of it is done yet. Not if one `takes_page`."""
+        """Merge with a later step. This one must not have been started, and neither may have `takes_page`."""
         write, unlogged = self.write, self.unlogged + other.unlogged
-        if other.write and self.unlogged:  # That write now comes before they are applied, and must leave no gap.
+        if other.write and self.unlogged:  # The write now precedes applying them and must leave no gap.
             other = other._replace(write=other.write._replace(entries=self.unlogged + other.write.entries))
             unlogged = other.unlogged
         if write and other.write:

@@ -13,43 +13,44 @@ MAX_ID_CHARS = 128
 
 
 class LedgerReport(NamedTuple):
-    """What a node that answered says of its ledger."""
+    """The ledger state reported by a node that responded."""
 
     raft: RaftStatus | None = None
-    """None: its version does not say."""
+    """None if the node's version does not report it."""
     is_failing: bool = False
     """One of the ledger's workers keeps failing."""
 
 
 class LedgerNode(NamedTuple):
-    """One member's part in the Raft group."""
+    """One member's role and state in the Raft group."""
 
     name: str
     id: str
     role: str
     """`leader`, `voter` or `learner`."""
     state: str
-    """`ok`; `away`: it did not answer; `unusable`: its copy is damaged, being rebuilt or not being updated; `unknown`:
-    its version does not say."""
+    """`ok`; `away` if it did not respond; `unusable` if its replica is damaged, being rebuilt or not being updated; or
+    `unknown` if its version does not report it.
+    """
     applied: int | None
     """Index of the last entry in its table."""
     lag: int | None
-    """Entries by which that is behind the leader's, or the newest one's while there is no leader."""
+    """Entries by which it trails the leader, or the most advanced node if there is no leader."""
 
 
 class LedgerView(NamedTuple):
     """The Raft group that replicates the ledger."""
 
     leader: str | None
-    """Its name; None: there is none that answers."""
+    """The leader's name; None if no leader responds."""
     voters: list[str]
-    """Their names."""
+    """The voters' names."""
     term: int
     nodes: list[LedgerNode]
 
 
 def raft_from_wire(value: object) -> RaftStatus | None:
-    """Check the parsed field `raft` of an answer to HEALTH. Raises ProtocolError."""
+    """Validate the parsed `raft` field of a HEALTH response. Raises ProtocolError."""
     if value is None:
         return None
     if isinstance(value, dict):
@@ -64,7 +65,7 @@ def raft_from_wire(value: object) -> RaftStatus | None:
 
 
 def ledger_view(names: Mapping[str, str], reports: Mapping[str, LedgerReport]) -> LedgerView | None:
-    """`names` of all members and `reports` of those that answered, by id. None if nobody knows of a ledger."""
+    """Combine all members' `names` and the responders' `reports`, both by id. Return None if no node knows a ledger."""
     known = {id: it.raft for id, it in reports.items() if it.raft is not None}
     with_voters = [it for it in known.values() if it.voters]
     if not with_voters:
@@ -93,7 +94,7 @@ def _state(report: LedgerReport | None, role: str) -> str:
 
 
 def against_stopping_voter(view: LedgerView | None, own_id: str) -> tuple[list[str], list[str]]:
-    """What speaks against switching this node off now as far as buckets go, and what it means while it is off."""
+    """Return the reasons why buckets forbid stopping this node now, and remarks on the effects of stopping it."""
     if view is None:
         return [], []
     others = [it for it in view.nodes if it.id != own_id]
@@ -109,7 +110,7 @@ def against_stopping_voter(view: LedgerView | None, own_id: str) -> tuple[list[s
         text += f", and {left} would be left"
         if missing := [it for it in others if it.state == "away" or (it in voters and it in unusable)]:
             reasons.append(f"{text}; bring back {_names(missing)} first")
-        else:  # One or two voters: waiting would not help, and such a cluster must be restarted, too.
+        else:  # With one or two voters waiting would not help, and such clusters need restarts too.
             remarks.append(f"{text} until this one is back")
     return reasons, remarks
 

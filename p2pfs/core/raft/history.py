@@ -1,4 +1,4 @@
-"""Tells whether two nodes have applied the same history of the ledger, and where two histories fork.
+"""Detects whether two nodes have applied the same Raft history, and where two histories fork.
 
 Raft assumes that a voter never forgets. One that is restored from a backup does, and may then help to commit other
 entries at indexes, and even in terms, that were used before. So entries carry a chained hash, and a table remembers the
@@ -12,7 +12,7 @@ from p2pfs.core.raft.messages import AppendEntries
 
 
 def contradicts(log: Log, append: AppendEntries) -> bool:
-    """Has this node applied an entry that the sender's history does not have?"""
+    """Return whether this node has applied an entry that is not in the sender's history."""
     level = log.level
     if level.term < append.term and 0 < append.first <= level.seq:
         return True  # A leader has all committed entries of earlier terms before its own.
@@ -25,7 +25,8 @@ def contradicts(log: Log, append: AppendEntries) -> bool:
 
 
 def reuses_term(log: Log, append: AppendEntries) -> bool:
-    """Does this node have entries of the sender's term that the sender did not write? Then it had two leaders."""
+    """Return whether the log has entries of the sender's term that the sender did not write: the term had two leaders.
+    """
     if log.level.term == append.term and contradicts(log, append):
         return True
     return any(
@@ -34,7 +35,7 @@ def reuses_term(log: Log, append: AppendEntries) -> bool:
 
 
 def last_common(one: AppliedState, other: AppliedState) -> int | None:
-    """The last entry that both histories have; None if their terms do not tell."""
+    """Return the last index that both histories share, or None if the recorded terms cannot determine it."""
     end = min(_end(one), _end(other))
     mine, theirs = ([start for start in level.terms if start.seq <= end] for level in (one, other))
     if not (mine and theirs and mine[-1].hash and theirs[-1].hash):
@@ -44,13 +45,13 @@ def last_common(one: AppliedState, other: AppliedState) -> int | None:
 
 
 def have_forked(one: AppliedState, other: AppliedState) -> bool | None:
-    """Is neither history a prefix of the other? None if their terms do not tell."""
+    """Return whether neither history is a prefix of the other, or None if the recorded terms cannot determine it."""
     common = last_common(one, other)
     return None if common is None else common < min(_end(one), _end(other))
 
 
 def outranks(one: AppliedState, other: AppliedState) -> bool:
-    """Of two leaders with forked histories, does the first go on? The larger group does, or else the longer history."""
+    """Return whether the first of two forked histories survives. The larger group wins, then the longer history."""
     return (len(one.voters), one.seq, one.hash) > (len(other.voters), other.seq, other.hash)
 
 

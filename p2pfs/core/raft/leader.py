@@ -1,4 +1,4 @@
-"""What a keeper does as the clerk: send the log to the others, count who has it, and know that it still is the clerk.
+"""The Raft leader's state: log replication, the commit index and the leader lease.
 
 Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014: sections 3.5, 3.6.2 (which entries are committed), 4.2
 (one change of voters at a time), 6.4.1 (the lease) and 10.2.1 (pipelining).
@@ -15,74 +15,75 @@ from p2pfs.core.raft.log import Log, LogEntry, Position
 from p2pfs.core.raft.messages import BATCH_BYTES, MAX_ENTRIES, AppendEntries, AppendResponse
 
 WINDOW = 8
-"""Messages with entries that are on their way to one keeper."""
+"""Maximum number of messages with entries in flight to one follower."""
 CLOCKS = 1.1
-"""So many times faster than another one a clock may run: they are 5 % apart, and some room."""
+"""Bound on the ratio of two clocks' rates: 5 % drift plus a margin."""
 SLOW_FLUSH_MS = 200
 SLOWER = 4
-"""A leader hands over when its disk takes SLOW_FLUSH_MS for a write, and so many times as long as a follower's."""
+"""A leader transfers leadership when its writes take SLOW_FLUSH_MS and this many times as long as a follower's."""
 
 
 class RaftTiming(NamedTuple):
-    """How often the clerk is heard, and how long it may be silent."""
+    """The heartbeat interval and the election timeout."""
 
     beat_s: float = 0.3
     patience_s: float = 2.0
-    """For so long after a word of its clerk a keeper votes for nobody else. After that, and up to half as long again,
-    it stands itself.
+    """The minimum election timeout. A follower grants no votes for this long after hearing from its leader, and
+    campaigns after 1 to 1.5 times this long.
     """
 
     @property
     def lease_s(self) -> float:
-        """For so long after it spoke to a majority nobody else can be clerk, by the clerk's own clock."""
+        """How long no other leader can be elected after a message that a majority acknowledged, on the leader's clock.
+        """
         return self.patience_s / CLOCKS
 
 
 class FollowerProgress:
-    """The log of another keeper, as far as the clerk knows."""
+    """The leader's view of one follower's log."""
 
     def __init__(self, next: int) -> None:
         self.match = 0
-        """Up to here it is the clerk's, and synced."""
+        """The highest index known to match the leader's log and be synced (matchIndex)."""
         self.next = next
-        """What to send next."""
+        """The next index to send (nextIndex)."""
         self.heard_s = -math.inf
-        """When the last message was sent that it answered."""
+        """Send time of the latest message that the follower answered."""
         self.sent_s = -math.inf
         self.turned_s = -math.inf
-        """When it was last sent what it had missed: refusals of older messages say nothing new."""
+        """When `next` was last reset after a rejection. Rejections of earlier messages are stale."""
         self.is_sure = False
-        """It took something: send on without waiting."""
+        """The follower has accepted entries, so messages can be pipelined."""
         self.flying: deque[int] = deque()
-        """The last seq of each message with entries that was not answered yet."""
+        """The last index of each unacknowledged message with entries."""
         self.flush_ms = 0
 
 
 class Leader:
-    """One time in office: one term."""
+    """The volatile state of a leader during one term."""
 
     def __init__(self, me: str, term: int, log: Log, timing: RaftTiming, now_s: float, salt: int) -> None:
         self.term = term
         self.salt = salt
         self.first = log.last.seq + 1
-        """The index of its first entry."""
+        """The index of this term's first entry."""
         self.synced = 0
-        """Up to here its own log is on disk."""
+        """The highest index of the leader's own log that is on disk."""
         self.transferee = ""
-        """Who is to lead next. Until then, or until `transfer_until_s`, there are no new entries."""
+        """The target of a leadership transfer. No entries are added until it completes or `transfer_until_s` passes."""
         self.transfer_until_s = 0.0
         self.wanted: tuple[str, ...] = ()
-        """Who should vote, one more or one less than today; empty: as it is."""
+        """The requested voters, at most one more or fewer than now; empty for no change."""
         self._me = me
         self._log = log
         self._timing = timing
         self._since_s = now_s
         self._copies: dict[str, FollowerProgress] = {}
 
-    # --- what is known -------------------------------------------------------------------------------
+    # --- state ---
 
     def _most_have(self, values: Mapping[str, float], mine: float) -> float:
-        """The largest value that a majority of the voters has reached."""
+        """Return the largest value that a majority of the voters has reached."""
         voters = self._log.voters
         reached = sorted((mine if id == self._me else values.get(id, -math.inf) for id in voters), reverse=True)
         return reached[len(voters) // 2]
@@ -91,21 +92,23 @@ class Leader:
         return self._most_have({id: copy.heard_s for id, copy in self._copies.items()}, now_s)
 
     def has_lease(self, now_s: float) -> bool:
-        """Nobody else can be clerk now."""
+        """Return whether the lease is valid, so that no other node can be leader."""
         return now_s < self._heard_s(now_s) + self._timing.lease_s
 
     def is_alone(self, now_s: float) -> bool:
-        """No majority has answered for long: somebody else may be clerk by now."""
+        """Return whether no majority has responded for two election timeouts, so that another leader may exist."""
         return now_s > max(self._since_s, self._heard_s(now_s)) + 2 * self._timing.patience_s
 
     def committed(self) -> int:
-        """Up to where a majority has the log; 0 unless that is an entry of this term, for older ones may still go."""
+        """Return the highest index stored on a majority, or 0 if it is of an earlier term and could still be
+        overwritten.
+        """
         matches = {id: copy.match for id, copy in self._copies.items()}
         seq = int(max(0, self._most_have(matches, self.synced)))
         return seq if self._log.term_at(seq) == self.term else 0
 
     def heir(self) -> str:
-        """A voter that has the whole log and was heard last; empty: none."""
+        """Return the most recently heard voter that has the whole log; empty if there is none."""
         level = [
             (copy.heard_s, id) for id, copy in self._copies.items()
             if copy.match == self._log.last.seq and id in self._log.voters
@@ -113,25 +116,28 @@ class Leader:
         return max(level, default=(0.0, ""))[1]
 
     def has_all(self, id: str) -> bool:
-        """Does that follower have the whole log?"""
+        """Return whether that follower has the whole log."""
         return id in self._copies and self._copies[id].match == self._log.last.seq
 
     def responsive(self, now_s: float) -> list[str]:
-        """The other voters that answered lately, those with the fastest disks first."""
+        """Return the other voters that responded recently, those with the fastest disks first."""
         return [id for _, id in sorted(
             (copy.flush_ms or math.inf, id) for id, copy in self._copies.items()
             if id in self._log.voters and copy.match and now_s < copy.heard_s + self._timing.patience_s
         )]
 
     def faster_voter(self, now_s: float, flush_ms: int) -> str:
-        """Who should lead instead, given how long this node's disk takes; empty: nobody."""
+        """Return a voter whose disk is so much faster than `flush_ms` that it should lead; empty if there is none."""
         for id in self.responsive(now_s) if flush_ms >= SLOW_FLUSH_MS else ():
             if 0 < SLOWER * self._copies[id].flush_ms <= flush_ms:
                 return id
         return ""
 
     def change(self) -> tuple[str, ...]:
-        """The voters who should be named now: the change before is settled, and a new one is level. Empty: none."""
+        """Return the voter configuration to append now, or an empty tuple.
+
+        The previous change must be committed, and a new voter must have caught up.
+        """
         log = self._log
         if not self.wanted or self.transferee or set(self.wanted) == set(log.voters):
             return ()
@@ -140,10 +146,10 @@ class Leader:
         is_level = all(id in self._copies and self._copies[id].match >= log.level.seq for id in news)
         return self.wanted if is_settled and is_level else ()
 
-    # --- what is said --------------------------------------------------------------------------------
+    # --- messages ---
 
     def appends(self, now_s: float) -> Iterable[tuple[str, AppendEntries]]:
-        """All that is to be said now: entries that are new to somebody, and that the clerk is there."""
+        """Yield the new entries and heartbeats that are due, each with its recipient."""
         others = {*self._log.voters, *self.wanted} - {self._me}
         self._copies = {id: self._copies.get(id) or FollowerProgress(self._log.last.seq) for id in sorted(others)}
         for id, copy in self._copies.items():
@@ -173,7 +179,7 @@ class Leader:
         )
 
     def hear(self, now_s: float, id: str, answer: AppendResponse) -> None:
-        """Note an answer of this term."""
+        """Update a follower's progress from a response of the current term."""
         copy = self._copies.get(id)
         if copy is None:
             return
@@ -187,7 +193,7 @@ class Leader:
                 copy.flying.popleft()
         elif answer.sent_s >= copy.turned_s:
             was_far = copy.next <= self._log.begin.seq
-            # Forward if it has applied more from elsewhere; below `match` if it was rolled back.
+            # Move forward if it has applied entries from another node, or below `match` if it was rolled back.
             copy.match = min(copy.match, answer.seq)
             copy.next = min(answer.seq, self._log.last.seq) + 1
             copy.is_sure = False

@@ -1,7 +1,7 @@
-"""What one node has of the ledger's commands: the table up to a point, and the entries after it.
+"""The in-memory Raft log, and the types that describe entries, applied state and snapshots.
 
-Applied entries leave the disk. The last of them stay in memory for those who lag a little; who lags further is brought
-level by pages of rows (`SnapshotChunk`).
+Applied entries are deleted from disk. The most recent ones stay in memory for nodes that lag slightly; a node that lags
+further catches up from pages of rows (`SnapshotChunk`).
 """
 
 from __future__ import annotations
@@ -13,158 +13,159 @@ from typing import NamedTuple
 import xxhash
 
 KEPT_BYTES = 4 * 1024**2
-"""Of applied entries in memory; now and then it is twice as much."""
+"""Bytes of applied entries to keep in memory. They grow to twice this size between trims."""
 ENTRY_BYTES = 100
-"""What an entry takes beside its body, about."""
+"""Approximate overhead of an entry, excluding its body."""
 ERA = 2**24
-"""Terms of an era. A new one begins when most keepers are gone for good and the others go on: these outrank who comes
-back from an older one, however often it stood for clerk meanwhile.
+"""Terms per recovery epoch. A new epoch begins when the cluster recovers from permanently losing its quorum. Its terms
+outrank those of any node that returns from an older epoch, however often that node has campaigned.
 """
 MAX_TERMS = 1024
-"""Terms whose first entry a table remembers, to find where two histories fork."""
+"""Number of terms whose first entry a table remembers, to find where two histories fork."""
 HASH_MASK = 2**53 - 1
 
 
 def era_of(term: int) -> int:
-    """To which era a term belongs."""
+    """Return the recovery epoch of a term."""
     return term // ERA
 
 
 class Position(NamedTuple):
-    """An entry's place. It identifies the entry unless a voter was rolled back; `LogEntry.hash` always does."""
+    """An entry's index and term. They identify it unless a voter was rolled back; `LogEntry.hash` always does."""
 
     seq: int
     term: int
 
 
 class LogEntry(NamedTuple):
-    """Of the log."""
+    """A command, a change of voters or a no-op in the Raft log."""
 
     seq: int
-    """1, 2, 3 ... over all terms."""
+    """The log index, counted from 1 across all terms."""
     term: int
     body: bytes
-    """A command, opaque here; empty: none."""
+    """An opaque command, or empty."""
     voters: tuple[str, ...] | None = None
-    """Not None: from here on these are the keepers, even before the entry is committed."""
+    """If set, the new voters. They take effect when the entry is appended, before it is committed."""
     hash: int = 0
-    """Chained through all entries up to this one. 0: unknown, because it came from or through an older version."""
+    """Hash chained through all entries up to this one; 0 (unknown) if the entry came from or through an older version.
+    """
 
     @property
     def position(self) -> Position:
-        """Its place."""
+        """The entry's index and term."""
         return Position(self.seq, self.term)
 
 
 class TermStart(NamedTuple):
-    """The first entry that a leader wrote."""
+    """The index and hash of the first entry of a term."""
 
     seq: int
     hash: int
 
 
 class AppliedState(NamedTuple):
-    """Up to where a table is. It changes in the transactions that change the table."""
+    """How far the log has been applied to a table. It is updated in the same transactions as the table."""
 
     seq: int = 0
     term: int = 0
     voters: tuple[str, ...] = ()
-    """The keepers as of there."""
+    """The voters as of `seq`."""
     patched: int = 0
-    """Not 0: the table has pages up to there and is not whole: nobody may read it, and no command applies to it.
-    Negative: all of it has to come anew.
+    """If nonzero, a snapshot is installed up to this index. The table is incomplete: it must not be read, and no
+    command applies to it. If negative, the whole table must be fetched again.
     """
     goal: int = 0
-    """It is whole when the pages reach this."""
+    """The table is complete when the snapshot chunks reach this index."""
     hash: int = 0
-    """Of the last entry that is in it."""
+    """The hash of the last applied entry."""
     terms: tuple[TermStart, ...] = ()
-    """The latest terms of its history, oldest first. While it is patched: those of the table that the pages are of."""
+    """The latest terms of the history, oldest first. During a snapshot transfer they are those of the source table."""
 
     @property
     def position(self) -> Position:
-        """The last entry that is in it."""
+        """The index and term of the last applied entry."""
         return Position(self.seq, self.term)
 
     @property
     def has(self) -> int:
-        """After which seq the next page has to begin."""
+        """The index after which the next snapshot chunk must begin."""
         return self.patched or self.seq
 
 
 class SnapshotChunk(NamedTuple):
-    """The head of a page: all rows, and tombstones, whose last change is after `after` and not after `up_to`."""
+    """The header of a page of rows and tombstones: all whose last change has an index in (`after`, `up_to`]."""
 
     after: int
-    """0: the receiver empties its table first. For who lags further than tombstones live."""
+    """If 0, the receiver empties its table first. This serves nodes that lag by more than the tombstone lifetime."""
     up_to: int
     of: AppliedState
-    """The sender's table when it read the rows, in one transaction."""
+    """The state of the sender's table, read in the same transaction as the rows."""
 
 
 class Saved(NamedTuple):
-    """What is on disk when a node starts. A new ledger: `Saved()`."""
+    """The persistent Raft state that a node starts with. `Saved()` is that of a new ledger."""
 
     term: int = 0
     vote: str = ""
     level: AppliedState = AppliedState()
     entries: tuple[LogEntry, ...] = ()
-    """Those after the level, in order."""
+    """The entries that are not applied yet, in order."""
     is_partial: bool = False
     """The table was salvaged, and may lack rows."""
 
 
 class Log:
-    """The entries in memory: some that are applied, and all that are not."""
+    """The entries in memory: the most recently applied ones and all unapplied ones."""
 
     def __init__(self, level: AppliedState, entries: Sequence[LogEntry]) -> None:
         self.level = level
         self.begin = level.position if level.seq else Position(0, 0)
-        """What comes after this is in memory."""
+        """The position just before the first entry in memory."""
         self._begin_hash = level.hash
         self._entries: list[LogEntry] = []
         self._kept_bytes = 0
-        """Of those that are applied."""
+        """Size of the applied entries in memory."""
         self._voters = [(level.seq, level.voters)]
-        """Since which entry who votes; the first is settled, of the others at most one is not."""
+        """Voter configurations with their start indexes. The first is committed, and at most one other is not."""
         self._add(entries)
 
     @property
     def last(self) -> Position:
-        """Of the last entry."""
+        """The position of the last entry."""
         return self._entries[-1].position if self._entries else self.begin
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The keepers, by the last entry that names any, committed or not."""
+        """The latest voter configuration, committed or not."""
         return self._voters[-1][1]
 
     @property
     def are_voters_settled(self) -> bool:
-        """The entry that named them is committed."""
+        """Whether the latest voter configuration is committed."""
         return self._voters[-1][0] <= self.level.seq
 
     def term_at(self, seq: int) -> int | None:
-        """The term of an entry in memory, or of the one before them."""
+        """Return the term of an entry in memory or of the one at `begin`; None for any other index."""
         if seq == self.begin.seq:
             return self.begin.term
         index = seq - self.begin.seq - 1
         return self._entries[index].term if 0 <= index < len(self._entries) else None
 
     def hash_at(self, seq: int) -> int:
-        """As `term_at`; 0: unknown."""
+        """Return the hash of an entry in memory or of the one at `begin`; 0 if it is unknown."""
         if seq == self.begin.seq:
             return self._begin_hash
         index = seq - self.begin.seq - 1
         return self._entries[index].hash if 0 <= index < len(self._entries) else 0
 
     def holds(self, position: Position, hash: int) -> bool:
-        """Is that entry in memory, or the one before them? Then two logs are equal up to there."""
+        """Return whether that entry is in memory or at `begin`. If so, the two logs match up to it."""
         mine = self.hash_at(position.seq)
         return self.term_at(position.seq) == position.term and (mine == hash or not mine or not hash)
 
     def append(self, term: int, salt: int, body: bytes, voters: tuple[str, ...] | None = None) -> LogEntry:
-        """Add a leader's own entry. `salt` is drawn at its election, so a term that is used twice has other hashes."""
+        """Append a leader's own entry. `salt` is random for each election, so a reused term gets different hashes."""
         seq = self.last.seq + 1
         chained = xxhash.xxh3_64_intdigest(f"{self.hash_at(seq - 1)} {seq} {term} {voters} ".encode() + body, salt)
         entry = LogEntry(seq, term, body, voters, chained & HASH_MASK)
@@ -172,7 +173,9 @@ class Log:
         return entry
 
     def after(self, seq: int, most: int, most_bytes: int) -> tuple[LogEntry, ...]:
-        """The entries from there on, as many as fit, and one at least; `seq` is not before `begin`."""
+        """Return the entries after `seq` that fit the limits, and at least one if any exist. `seq` must not precede
+        `begin`.
+        """
         start = end = seq - self.begin.seq
         size = 0
         while end < len(self._entries) and end - start < most:
@@ -183,7 +186,7 @@ class Log:
         return tuple(self._entries[start:end])
 
     def take(self, entries: Iterable[LogEntry]) -> tuple[LogEntry, ...]:
-        """Have these, which go on from what the log holds; what contradicts them goes. Returns the new ones."""
+        """Append entries that continue the log, truncating any that conflict. Return those that were new."""
         unapplied = (entry for entry in entries if entry.seq > self.level.seq)
         new = list(itertools.dropwhile(lambda entry: self.holds(entry.position, entry.hash), unapplied))
         if new:
@@ -192,7 +195,7 @@ class Log:
         return tuple(new)
 
     def apply(self, up_to: int) -> tuple[LogEntry, ...]:
-        """These are committed: the table has them from now on. Returns those that it has not yet."""
+        """Mark the entries up to index `up_to` as committed and applied. Return those that were not applied before."""
         start = self.level.seq - self.begin.seq
         done = tuple(self._entries[start : max(start, up_to - self.begin.seq)])
         if done:
@@ -208,7 +211,8 @@ class Log:
         return done
 
     def moved(self, level: AppliedState) -> Log:
-        """The log beside a table that came from elsewhere: entries after it stay if they go on from there."""
+        """Return the log that follows an installed snapshot. Later entries are kept if the log contains its last entry.
+        """
         goes_on = self.holds(level.position, level.hash)
         return Log(level, self._entries[level.seq - self.begin.seq :] if goes_on else ())
 
@@ -223,7 +227,7 @@ class Log:
         self._voters = [row for row in self._voters if row[0] <= seq]
 
     def _forget(self) -> None:
-        """Let go of the oldest applied entries, many at once, for the rest moves up."""
+        """Drop the oldest applied entries. This is batched because deleting shifts the rest of the list."""
         if self._kept_bytes <= 2 * KEPT_BYTES:
             return
         count = 0

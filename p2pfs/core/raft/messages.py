@@ -1,7 +1,7 @@
-"""What keepers tell each other, and its form on the wire: a small JSON object, and the bodies of commands beside it.
+"""Raft messages and their wire format.
 
-On the wire stand the object, as one line of ASCII, and then the bodies one after the other; the object has their sizes.
-A message has at most 1 MiB and may be lost, late, doubled and overtaken.
+A message is a JSON object on one line of ASCII, followed by the concatenated command bodies, whose sizes are in the
+object. It has at most 1 MiB and may be lost, delayed, duplicated or reordered.
 """
 
 from __future__ import annotations
@@ -14,76 +14,78 @@ from p2pfs.core.raft.log import MAX_TERMS, AppliedState, LogEntry, Position, Ter
 from p2pfs.core.swim.member import ID
 
 MAX_BYTES = 1024**2
-"""Of a message."""
+"""Size limit of a message."""
 MAX_BODY_BYTES = 512 * 1024
-"""Of a command."""
+"""Size limit of a command."""
 MAX_ENTRIES = 1024
-"""Of a message."""
+"""Limit on the entries in one message."""
 BATCH_BYTES = 768 * 1024
-"""Of bodies in a message: one goes in any case."""
+"""Limit on the command bytes in one message. The first command is always included."""
 MAX_VOTERS = 9
 MAX_SEQ = 2**53 - 1
 
 
 class RequestVote(NamedTuple):
-    """Vote for me."""
+    """A candidate's request for a vote or a pre-vote."""
 
     term: int
-    """In which it would be clerk."""
+    """The term that the candidate wants to lead."""
     last: Position
-    """Of its log."""
+    """The candidate's last log entry."""
     is_trial: bool = False
-    """Would you? Nobody's term or vote changes."""
+    """This is a pre-vote, which changes no term or vote."""
     is_bidden: bool = False
-    """The clerk itself wants to be followed: vote, even if you count on it."""
+    """This is a leadership transfer: vote even if the leader was heard from recently."""
 
 
 class VoteResponse(NamedTuple):
-    """The answer to `RequestVote`."""
+    """The response to `RequestVote`."""
 
     term: int
-    """The one asked for, if it is given; else the voter's."""
+    """The requested term if the vote is granted, otherwise the voter's term."""
     is_given: bool
     is_trial: bool = False
     is_partial: bool = False
-    """It was a voter, and its table may lack what it had acknowledged."""
+    """The sender was a voter, and its table may lack entries that it acknowledged."""
 
 
 class AppendEntries(NamedTuple):
-    """The clerk's word: entries, or only that it is there."""
+    """Log entries from the leader, or a heartbeat if there are none."""
 
     term: int
     before: Position
-    """The entry before these."""
+    """The entry that precedes `entries` (prevLogIndex and prevLogTerm)."""
     entries: tuple[LogEntry, ...]
     committed: int
     sent_s: float
-    """By the clerk's clock; comes back in the answer."""
+    """Send time on the leader's clock, echoed in the response."""
     is_far: bool = False
-    """The clerk's log begins here: who does not hold `before` needs pages."""
+    """The leader's log begins here, so a follower that lacks `before` needs a snapshot."""
     before_hash: int = 0
     first: int = 0
-    """The index of the leader's first entry in this term. 0: the sender is no leader, or runs an older version."""
+    """The index of the leader's first entry in this term; 0 if the sender is not a leader or runs an older version."""
     is_sole_voter: bool = False
-    """Said by a leader."""
+    """The sender is the only voter."""
 
 
 class AppendResponse(NamedTuple):
-    """The answer to `AppendEntries`."""
+    """The response to `AppendEntries`."""
 
     term: int
     is_taken: bool
     seq: int
-    """Taken: up to here our logs are equal, and mine is synced. Not: go on after this one."""
+    """If accepted, the index up to which the follower's log matches and is synced. If rejected, the index to resume
+    after.
+    """
     sent_s: float
     applied: int = 0
-    """The last entry in the follower's table."""
+    """The last index applied to the follower's table."""
     flush_ms: int = 0
-    """How long the follower's disk takes for a write; 0: unknown."""
+    """The follower's disk write latency; 0 if unknown."""
 
 
 class TimeoutNow(NamedTuple):
-    """From a clerk that stops: be the next one."""
+    """A departing leader's request that the receiver start an election at once."""
 
     term: int
 
@@ -91,12 +93,12 @@ class TimeoutNow(NamedTuple):
 Message: TypeAlias = RequestVote | VoteResponse | AppendEntries | AppendResponse | TimeoutNow
 _KINDS: dict[str, type[Message]] = {"ask": RequestVote, "vote": VoteResponse, "append": AppendEntries, "answer": AppendResponse, "stand": TimeoutNow}
 _OPTIONAL = {"before_hash": 0, "first": 0, "applied": 0, "flush_ms": 0, "is_partial": False, "is_sole_voter": False}
-"""Older versions neither send nor read these. They are left out when they have these values."""
+"""Older versions neither send nor read these fields. They are omitted when they have these values."""
 _NAMES = {kind: name for name, kind in _KINDS.items()}
 
 
 def to_wire(message: Message) -> bytes:
-    """The message as bytes."""
+    """Encode a message for sending."""
     fields: dict[str, Any] = {"kind": _NAMES[type(message)]}
     fields.update((name, value) for name, value in message._asdict().items() if value or name not in _OPTIONAL)
     bodies: tuple[bytes, ...] = ()
@@ -112,7 +114,7 @@ def to_wire(message: Message) -> bytes:
 
 
 def from_wire(data: bytes) -> Message:
-    """Check and read a message. Fields that are not known here are ignored. Raises ProtocolError."""
+    """Validate and decode a message, ignoring unknown fields. Raises ProtocolError."""
     head, _, rest = data.partition(b"\n")
     try:
         if len(data) > MAX_BYTES:
@@ -130,7 +132,7 @@ def from_wire(data: bytes) -> Message:
 
 
 def level_from_wire(value: Any) -> AppliedState:
-    """Check a `AppliedState` in a JSON array; older versions send its first five fields. Raises ProtocolError."""
+    """Validate an `AppliedState` in a JSON array; older versions send its first five fields. Raises ProtocolError."""
     try:
         seq, term, voters, patched, goal, *history = value
         hash, terms = history or (0, [])
@@ -193,7 +195,7 @@ def _voters(value: Any) -> tuple[str, ...]:
 
 
 def is_keeper(id: str) -> bool:
-    """It has the form "member id/ledger id"."""
+    """Return whether `id` is a valid Raft id: "member id/ledger id"."""
     member, slash, ledger = id.partition("/")
     return bool(slash and ID.fullmatch(member) and ID.fullmatch(ledger))
 

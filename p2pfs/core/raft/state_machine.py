@@ -1,36 +1,39 @@
-"""The keepers: a few members that agree on one order of all changes to the ledger. One, the clerk, gives the numbers.
+"""Raft consensus as a pure state machine: a few voters agree on the order of all changes to the ledger.
 
-This is Raft as a pure state machine. Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014: sections 3
-(voting and the log), 4 (changes of voters), 6.4 (reads), 9.6 (pre-vote, a *trial* here). Beyond it: applied entries
-leave the log, for the table's rows say which seq changed them last; who lags further than memory reaches takes pages of
-rows.
+Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014: sections 3 (elections and the log), 4 (membership
+changes), 6.4 (reads) and 9.6 (pre-vote, `is_trial` here). A log index is called `seq`, and the replicated state is the
+ledger's table. Unlike in the dissertation, entries leave the log once they are applied, because each row records the
+index that last changed it. A node that lags beyond the entries in memory receives snapshot chunks (pages of rows).
 
-Every node with a ledger has a `Raft`; most of them are no voters, and learn. What the owner does:
+Every node with a ledger has a `Raft`; most of them are learners. The caller drives it as follows:
 
-- Each call returns a `Step`. Do the steps in the order in which they were returned. Meanwhile call on: what comes while
-  the disk works is one step more, and `Step.then` makes one of those that wait, so that they share a sync.
-- When the `write` of a step is on disk, say so by `synced`.
-- `tick` every `TICK_S` or so. `receive` what other keepers send: messages may be lost, doubled, late or overtaken.
-- A write: `propose` it on the clerk (`NotLeader` says who that is). Its entry is in `step.write.entries`. When an entry
-  of the same position comes in some `step.apply`, it happened, with the outcome that the table gave. When one of the
-  same seq and another term comes, it never will. When the table passes its seq by a page, nobody here knows.
-- A read of any node's table: ask the clerk for `reading`, then wait until one's own `level.seq` has reached it and the
-  table is whole. It saves a turn to ask with one's own `level.seq`, and to get `recent(seq)` with the answer.
-- To learn: ask any node for `recent(level.seq)`, and `learn` these entries. If it has them no more, or one's own table
-  is not whole (`level.patched`), ask it for a page after `level.has`, and `take_page`. Do so now and then while
-  `has_to_learn`, and when `Step.lags` names whom to ask.
-- Who votes: now and then give the clerk the outcome of `keepers_choice.next_voters`, by `seat`.
-- To stop: `resign`, so that nobody has to wait for another clerk.
-- Now and then, let a leader `meet` any other leader that it hears of (`core/raft/history.py`).
-- Who is gone for good, and who is left: say so by `lost`, `others` and `is_complete`. `is_stuck` tells what for.
+- Each call returns a `Step`. Execute the steps in the order in which they were returned. Calls may continue during a
+  disk write; `Step.then` merges the waiting steps so that they share one sync.
+- Call `synced` when a step's `write` is on disk.
+- Call `tick` about every `TICK_S`, and `receive` for each message. Messages may be lost, duplicated, delayed or
+  reordered.
+- To write, call `propose` on the leader (`NotLeader` names it). The new entry is in `step.write.entries`. If an entry
+  with the same position appears in a later `step.apply`, the write is committed, and the table decides its result. If
+  one with the same index and another term appears, the write will never commit. If a snapshot chunk moves the table
+  past its index, the outcome is unknown.
+- To read on any node, get the read index from the leader's `reading`, then wait until the local `level.seq` has reached
+  it and the table is complete. Sending the local `level.seq` and getting `recent(seq)` in the response saves a round
+  trip.
+- To catch up, fetch `recent(level.seq)` from any node and pass it to `learn`. If that node no longer has the entries,
+  or the local table is incomplete (`level.patched`), fetch a chunk after `level.has` and pass it to `take_page`. Do
+  this periodically while `has_to_learn`, and whenever `Step.lags` names a source.
+- To change voters, periodically pass the result of `voter_selection.next_voters` to the leader's `seat`.
+- Before stopping, call `resign`, so that the group need not wait for an election timeout.
+- Periodically let a leader `meet` any other leader that it hears of (`core/raft/history.py`).
+- Keep `lost`, `others` and `is_complete` up to date. They serve recovery from a lost quorum: see `is_stuck`.
 
-`now_s` is seconds of a clock that only goes forward, and goes on while the process or the machine sleeps
-(CLOCK_BOOTTIME), read for that call. Ids of keepers are "member id/ledger id": a ledger that is lost or begun anew is a
-new keeper, so it cannot vote by what it has forgotten.
+`now_s` is read for each call, in seconds, from a monotonic clock that keeps running while the process or the machine
+sleeps (CLOCK_BOOTTIME). A Raft id is "member id/ledger id". A ledger that is lost or recreated therefore has a new id,
+and cannot vote with a log that it has forgotten.
 
-A finished library would have brought its own sockets and event loop, etcd a second daemon. Here time, chance, disk and
-network are arguments, so `tests/sim/test_keepers.py` draws faults by the hundred and checks that what clients saw has
-an order.
+An existing library would have brought its own sockets and event loop, and etcd a second daemon. Here time, randomness,
+disk and network are inputs, so `tests/sim/test_keepers.py` injects hundreds of random faults and checks that the
+clients' history is linearizable.
 """
 
 from __future__ import annotations
@@ -71,35 +74,39 @@ __all__ = [
 
 TICK_S = 0.1
 WITNESSES = 8
-"""Members that a keeper asks whether others went on without it."""
+"""Number of members that a voter polls to find out whether the cluster has recovered without it."""
 ERAS = 1000
-"""Of so many one is drawn: should two halves of a cluster strike each other, one of them will outrank the other."""
+"""A new recovery epoch is drawn from this many, so that if two halves of a cluster forget each other, one outranks the
+other.
+"""
 
 
 class Raft:
-    """One node's part. Not thread-safe; nothing here blocks."""
+    """One node's Raft state. Not thread-safe; no method blocks."""
 
     def __init__(
         self, id: str, saved: Saved, timing: RaftTiming, chance: RandomSource, now_s: float,
         report_loss: Callable[[set[str]], bytes] = lambda voters: b"",
     ) -> None:
-        """`report_loss` gives a new leader's first command if those voters may have lost acknowledged changes."""
+        """`report_loss` builds a new leader's first command if the given voters may have lost acknowledged changes."""
         self.id = id
         self.term = saved.term
         self.leader = ""
-        """Whom this node counts on; empty: nobody."""
+        """The current leader's id; empty if none is known."""
         self.lost: frozenset[str] = frozenset()
-        """Keepers that never come back, by the operator's word, or because their ledger is another one now."""
+        """Raft ids that will never return, because the operator said so or because the member has a new ledger."""
         self.others: frozenset[str] = frozenset()
-        """The copies of all other members but those that were struck; "member id/" of one that has not said its id."""
+        """Raft ids of all other members that were not forgotten; "member id/" if the ledger id is not known yet."""
         self.is_complete = False
-        """All of them should answer now."""
+        """All of `others` are believed to be reachable."""
         self.flush_ms = 0
-        """How long this node's disk takes for a write, as the owner measures it."""
+        """This node's disk write latency, as measured by the caller."""
         self.is_partial = saved.is_partial
-        """The table may lack rows. It loses each election to a complete one, and is replaced by any leader's."""
+        """The table may lack rows. The node loses elections to nodes with complete tables, and any leader's table
+        replaces this one.
+        """
         self.is_halted = False
-        """Its table is being replaced: it does nothing any more."""
+        """The table is being replaced, and this instance no longer acts."""
         self._log = Log(saved.level, saved.entries)
         self._vote = saved.vote
         self._report_loss = report_loss
@@ -109,19 +116,21 @@ class Raft:
         self._votes: set[str] = set()
         self._partial_votes: set[str] = set()
         self._asked = 0
-        """The term for which it asked for votes last."""
+        """The term for which this node last requested votes."""
         self._is_trial = False
         self._has_stood = False
-        """Since it last knew of a leader."""
+        """It has started an election since it last knew a leader."""
         self._needed: frozenset[str] | None = None
-        """Who has to vote for it; None: a majority of the voters."""
+        """The nodes whose votes are all required; None means a majority of the voters."""
         self._heard_s = now_s
-        """Of the clerk. Before it ended, this process may have heard one whose lease counts on it."""
+        """When the leader was last heard from. Starts at now, because a leader's lease may rely on the previous
+        process.
+        """
         if self._log.voters == (id,) and self._log.are_voters_settled:
             self._heard_s = -math.inf
         self._stand_s = 0.0
         self._wait(self._heard_s)
-        # What the next step has.
+        # Output collected for the next step.
         self._saved = (self.term, self._vote)
         self._is_unsynced = False
         self._cut: int | None = None
@@ -132,40 +141,43 @@ class Raft:
         self._lags = ""
 
     def hold_back(self, now_s: float) -> None:
-        """There are other members, and they may have gone on while this one was away: let it hear of it first."""
+        """Delay campaigning, so that this node first hears whether other members have moved on while it was down."""
         self._heard_s = now_s
         self._wait(now_s)
 
-    # --- reading -------------------------------------------------------------------------------------
+    # --- state ---
 
     @property
     def level(self) -> AppliedState:
-        """Up to where the table is, once all steps are done."""
+        """The table's applied state once all returned steps have been executed."""
         return self._log.level
 
     @property
     def voters(self) -> tuple[str, ...]:
-        """The keepers, as far as this node knows; empty: there is no ledger yet."""
+        """The voters as far as this node knows; empty if there is no ledger yet."""
         return self._log.voters
 
     @property
     def is_leader(self) -> bool:
-        """It takes proposals."""
+        """Whether this node currently leads, and so accepts proposals."""
         return self._office is not None
 
     @property
     def has_to_learn(self) -> bool:
-        """No clerk tells it what is new: it is no voter, or was one and has not heard that it no longer is."""
+        """Whether the node must pull updates: it is a learner, knows no leader (it may have been removed as a voter),
+        or its table is incomplete.
+        """
         return not self._office and (self.id not in self.voters or not self.leader or self.level.patched > 0)
 
     @property
     def is_stuck(self) -> bool:
-        """A majority of the voters is gone for good, or this node has heard that others went on without one.
+        """Whether the quorum is permanently lost, or this node has heard that others recovered from such a loss.
 
-        Then all members that are left have to vote, not only the keepers: one that was away may not know who they are
-        by now. So no two can go on, and who does has all that any of them has. Its first entry seats the keepers that
-        are left. It begins an era: the keepers of the older one may be a majority of their own, should they live, and
-        are stuck as soon as they hear of it.
+        An election then needs the votes of all remaining members, not only of the voters, because a node that was down
+        may not know the current voters. So only one candidate can win, and it has every entry that any member has. Its
+        first entry makes the surviving voters the new configuration and begins a recovery epoch. Voters of the older
+        epoch, if they are alive after all, may form a majority of their own, but become stuck as soon as they hear of
+        the new one.
         """
         return bool(self.voters) and (
             2 * len(self._left) <= len(self.voters) or era_of(self._log.last.term) < era_of(self.term)
@@ -176,14 +188,14 @@ class Raft:
         return tuple(id for id in self.voters if id not in self.lost)
 
     def reading(self, now_s: float) -> int | None:
-        """The seq that a table has to reach before it is read; None: nobody can tell here, ask `clerk`, or again."""
+        """Return the read index, which a table must reach before it is read. On None, ask `leader` or retry."""
         office = self._office
         if office and self.level.term == office.term and office.has_lease(now_s):
             return self.level.seq
         return None
 
     def recent(self, after: int) -> AppendEntries | None:
-        """Committed entries after that one, as many as a message holds; None: they are gone, take pages."""
+        """Return the committed entries after index `after` that fit in one message, or None if a snapshot is needed."""
         level, office = self.level, self._office
         if after < self._log.begin.seq or level.patched:
             return None
@@ -195,17 +207,17 @@ class Raft:
         )
 
     def contradicts(self, news: AppendEntries) -> bool:
-        """Has this node applied an entry that the sender's history does not have?"""
+        """Return whether this node has applied an entry that is not in the sender's history."""
         return not self.level.patched and history.contradicts(self._log, news)
 
     def responsive_voters(self, now_s: float) -> list[str]:
-        """Those that a leader could `transfer` to, the best first."""
+        """Return the voters that a leader could `transfer` to, best first."""
         return self._office.responsive(now_s) if self._office else []
 
-    # --- what happens --------------------------------------------------------------------------------
+    # --- events ---
 
     def tick(self, now_s: float) -> Step:
-        """Time has passed."""
+        """Run the election and heartbeat timers."""
         if self._office:
             if self._office.is_alone(now_s):
                 self._follow(self.term, "", now_s)
@@ -221,7 +233,7 @@ class Raft:
         return self._step(now_s)
 
     def propose(self, now_s: float, bodies: Iterable[bytes]) -> Step:
-        """Give commands their numbers. Raises NotClerk; ValueError for an empty command or one that is too long."""
+        """Append commands to the log. Raises NotLeader, or ValueError for an empty or oversized command."""
         bodies = list(bodies)
         if not all(0 < len(body) <= MAX_BODY_BYTES for body in bodies):
             raise ValueError(f"a command has 1 to {MAX_BODY_BYTES} bytes")
@@ -231,15 +243,15 @@ class Raft:
         return self._step(now_s)
 
     def synced(self, now_s: float, write: Write) -> Step:
-        """That write is on disk. Only now does a leader count itself among those who have its entries."""
+        """Record that `write` is on disk. Only now does a leader count itself toward the majority for its entries."""
         if self._office and write.entries and write.entries[-1].term == self.term:
             self._office.synced = write.entries[-1].seq
         return self._step(now_s)
 
     def seat(self, now_s: float, voters: Sequence[str]) -> Step:
-        """These should vote: one more or one less than `voters`, or the same. Happens when a new one is level.
+        """Request a new set of voters, which differs from the current one by at most one node.
 
-        Raises NotClerk; ValueError for more than one change.
+        The change takes effect once a new voter has caught up. Raises NotLeader, or ValueError for a larger change.
         """
         if self._office is None:
             raise NotLeader(self.leader)
@@ -249,25 +261,28 @@ class Raft:
         return self._step(now_s)
 
     def resign(self, now_s: float) -> Step:
-        """This node stops soon: if it is the clerk, another one takes over at once."""
+        """Prepare to stop: a leader steps down and lets another voter take over at once."""
         self._leave_office(now_s)
         return self._step(now_s)
 
     def transfer(self, now_s: float, voter: str) -> Step:
-        """Hand over to that voter as soon as it has the whole log (section 3.10). Raises NotClerk."""
+        """Transfer leadership to `voter` as soon as it has the whole log (section 3.10). Raises NotLeader."""
         if self._office is None:
             raise NotLeader(self.leader)
         self._office.transferee, self._office.transfer_until_s = voter, now_s + self._timing.patience_s
         return self._step(now_s)
 
     def hear_of(self, now_s: float, applied: Position) -> Step:
-        """Another node has applied that entry. A leader that lacks one of its own term was rolled back: it resigns."""
+        """Record that another node has applied this entry.
+
+        A leader that lacks an entry of its own term was rolled back, and steps down.
+        """
         if self._office and applied.term == self.term and applied.seq > self._log.last.seq:
             self._follow(self.term, "", now_s)
         return self._step(now_s)
 
     def meet(self, now_s: float, other: AppliedState, is_leader: bool = True) -> Step:
-        """Another node's table is at `other`. If it is a leader's, restored voters may have formed a second group."""
+        """Compare histories with a node whose table is at `other`: restored voters may have formed a second group."""
         is_rival = is_leader or (len(self.voters) == 1 < len(other.voters) and not other.patched)
         is_outranked = era_of(other.term) >= era_of(self.term) and history.outranks(other, self.level)
         if self._office and is_rival and is_outranked and history.have_forked(self.level, other):
@@ -275,17 +290,17 @@ class Raft:
         return self._step(now_s)
 
     def give_up(self, term: int) -> Step:
-        """This node's table is not that of the history which has that term."""
+        """Discard this node's table in favor of the history that has `term`, and halt."""
         step = self._gathered()._replace(superseded_by=term)
         self.halt()
         return step
 
     def halt(self) -> None:
-        """For others this is a crash. The owner goes on with a new `Raft`."""
+        """Stop acting, which looks like a crash to other nodes. The caller continues with a new `Raft`."""
         self.is_halted, self._office, self.leader = True, None, ""
 
     def learn(self, now_s: float, news: AppendEntries) -> Step:
-        """Committed entries, from any node's `recent`."""
+        """Apply committed entries from any node's `recent`."""
         level, entries = self.level, news.entries
         if self._office or level.patched or self.is_halted:
             return self._step(now_s)
@@ -295,19 +310,21 @@ class Raft:
         if entries and news.before.seq <= level.seq:
             has_log = self._log.last.seq > level.seq
             self._take(entries)
-            if not has_log and self.id not in self.voters:  # A learner's table alone has to have them.
+            if not has_log and self.id not in self.voters:  # A learner needs them only in its table.
                 self._cut, self._new, self._unlogged = None, (), self._new
                 self._is_unsynced = True
             self._commit(entries[-1].seq)
         return self._step(now_s)
 
     def take_page(self, now_s: float, page: SnapshotChunk, leader_term: int = 0) -> Step:
-        """Ask before its rows are stored: only if the step `takes_page`, they are, in one synced transaction with its
-        `write` and `level`. Else the page is of no use any more. `leader_term`: the sender's, if it is a leader.
+        """Offer a snapshot chunk before storing its rows. `leader_term` is the sender's term if it is a leader.
+
+        If the step has `takes_page`, store the rows in one synced transaction with its `write` and `level`. Otherwise
+        the chunk is obsolete.
         """
         level = self.level
         if self._office or self.is_halted or era_of(page.of.term) < era_of(self._last_term):
-            return self._step(now_s)  # the last: from somebody who has not heard that others went on
+            return self._step(now_s)  # In the last case the sender has not heard of the recovery.
         has_forked = history.have_forked(level, page.of)
         if has_forked is None:
             has_forked = level.has > 0 and self._is_older_than(page.of.term)
@@ -318,12 +335,12 @@ class Raft:
         if not (goes_on or page.after == 0) or not level.seq < page.of.seq >= page.up_to:
             return self._step(now_s)
         if not level.patched and self._log.holds(page.of.position, page.of.hash):
-            self._commit(page.of.seq)  # All that the page would bring is in the log.
+            self._commit(page.of.seq)  # The log already has everything in the chunk.
             return self._step(now_s)
         if page.up_to < (goal := max(level.goal, page.of.seq)):
             terms = page.of.terms if goal == page.of.seq else level.terms
             self._log.level = level._replace(patched=page.up_to, goal=goal, terms=terms)
-            if not self.voters:  # From its first page on, a node knows that there is a ledger.
+            if not self.voters:  # The first chunk shows a node that a ledger exists.
                 self._log = Log(self.level._replace(voters=page.of.voters), ())
         else:
             had = self._log.last.seq
@@ -334,7 +351,7 @@ class Raft:
         return step._replace(write=step.write or Write(self.term, self._vote), level=self.level, takes_page=True)
 
     def receive(self, now_s: float, sender: str, message: Message) -> Step:
-        """Another keeper said something."""
+        """Handle a Raft message from another node."""
         if self.is_halted:
             return Step()
         if isinstance(message, RequestVote):
@@ -352,7 +369,7 @@ class Raft:
             self._stand(now_s, is_trial=False, is_bidden=True)
         return self._step(now_s)
 
-    # --- votes ---------------------------------------------------------------------------------------
+    # --- elections ---
 
     @property
     def _may_stand(self) -> bool:
@@ -362,7 +379,7 @@ class Raft:
 
     @property
     def _last(self) -> Position:
-        """How up to date this node is in an election."""
+        """How up-to-date this node's log counts in an election."""
         return self._log.last._replace(term=0) if self.is_partial else self._log.last
 
     def _counts_on_leader(self, now_s: float) -> bool:
@@ -385,10 +402,10 @@ class Raft:
         self._votes.clear()
 
     def _stand(self, now_s: float, is_trial: bool, is_bidden: bool = False) -> None:
-        """Ask for votes, in the next term."""
+        """Start a pre-vote or an election for the next term."""
         self._wait(now_s)
         if not is_trial and not self._has_stood:
-            # After a split vote, try again soon. Only once: where disks are slow, an election needs its time.
+            # Retry soon after a split vote, but only once: with slow disks an election needs the full timeout.
             self._stand_s -= 0.8 * self._timing.patience_s
             self._has_stood = True
         self._is_trial = is_trial
@@ -409,7 +426,7 @@ class Raft:
         self._messages += [(id, message) for id in sorted(whom) if id != self.id]
 
     def _witnesses(self) -> list[str]:
-        """Some that would know, should this node have been struck and others have gone on: their terms are higher."""
+        """Sample members whose higher terms would reveal that the cluster forgot this node and recovered without it."""
         others = sorted(set(map(_unnamed, self.others)))
         return self._chance.sample(others, k=min(len(others), WITNESSES))
 
@@ -457,21 +474,23 @@ class Raft:
         self._new += (self._log.append(self.term, self._office.salt, first_command, voters),)
 
     def _voters_with_losses(self) -> set[str]:
-        """Those whose tables are partial, if a majority could have committed a change that no complete table has."""
+        """Return the voters with partial tables, if a majority could have committed a change that no complete table
+        has.
+        """
         absent = set(map(_unnamed, self.voters)) - set(map(_unnamed, self._votes))
         if self.is_partial:
             return self._partial_votes | {_unnamed(self.id)}
         return self._partial_votes if len(self._partial_votes | absent) > len(self.voters) // 2 else set()
 
-    # --- the log -------------------------------------------------------------------------------------
+    # --- log replication ---
 
     def _be_told(self, now_s: float, sender: str, append: AppendEntries) -> Step:
-        """Take what the clerk sends, as far as it goes on from what is here."""
+        """Handle AppendEntries: accept the entries if they continue the local log, and respond."""
         log, is_taken, seq = self._log, False, 0
         if append.is_sole_voter and self._outranks_sole_voter(append.term) and self.contradicts(append):
             return self._step(now_s)
         if not self.level.patched and append.term == self.term and history.reuses_term(log, append):
-            self._follow(self.term + 1, "", now_s)  # An election decides which of the two histories goes on.
+            self._follow(self.term + 1, "", now_s)  # An election decides which of the two histories survives.
         if self.level.term > self.term:  # It has learned entries without hearing from their leader.
             self._follow(self.level.term, "", now_s)
         if append.term == self.term:
@@ -485,14 +504,16 @@ class Raft:
         return self._step(now_s)
 
     def _append(self, sender: str, append: AppendEntries) -> tuple[bool, int]:
-        """What to answer."""
+        """Return `is_taken` and `seq` for the response."""
         log, end = self._log, append.before.seq + len(append.entries)
         if self.level.patched:
-            # Its log lacks what is committed, so nobody can need its vote. It takes no more until its table is whole.
+            # This log lacks committed entries, so no leader can depend on it. It accepts no entries until the table is
+            # complete.
             self._lags = sender
             return True, 0
         if end < log.begin.seq:
-            # Too old to compare. An older version does not go forward on a refusal; the digests are compared later.
+            # Too old to compare. An older version's leader does not skip ahead on a rejection; the digests are compared
+            # later.
             return not append.first and not self._is_older_than(append.term), self.level.seq
         if append.before.seq < log.begin.seq or log.holds(append.before, append.before_hash):
             self._take(append.entries)
@@ -502,21 +523,21 @@ class Raft:
         return False, log.last.seq if log.last.seq < append.before.seq else self.level.seq
 
     def _on_other_history(self, now_s: float, term: int, is_leader: bool, is_sole_voter: bool) -> Step:
-        """A node has another history, with that term. A leader's replaces this one, and so does one of a later era."""
+        """Handle a node with a diverged history. It replaces ours if it is a leader's or of a later recovery epoch."""
         if is_sole_voter and self._outranks_sole_voter(term):
             return self._step(now_s)
         if is_leader and term == self.level.term == self.term and self._counts_on_leader(now_s):
-            self._follow(term + 1, "", now_s)  # An election decides which of two histories with one term goes on.
+            self._follow(term + 1, "", now_s)  # An election decides between two histories with the same term.
         elif is_leader if self.is_partial else self._is_older_than(term) or (is_leader and term >= self.level.term):
             return self.give_up(term)
         return self._step(now_s)
 
     def _outranks_sole_voter(self, term: int) -> bool:
-        """A sole voter with another history was restored from before the cluster grew. It gives up, by `meet`."""
+        """A sole voter with another history was restored from before the cluster grew. It yields in `meet`."""
         return len(self.level.voters) > 1 and not self.is_partial and not self._is_older_than(term)
 
     def _is_older_than(self, term: int) -> bool:
-        """All that is here is of an older era."""
+        """Return whether all local state is from an earlier recovery epoch than `term`."""
         return era_of(self._last_term) < era_of(term)
 
     @property
@@ -534,7 +555,7 @@ class Raft:
         self._apply += self._log.apply(up_to)
 
     def _lead(self, now_s: float) -> None:
-        """The clerk's work after anything that happened."""
+        """Do the leader's work after any event: commit, change voters, replicate, and transfer leadership."""
         office = self._office
         if office is None:
             return
@@ -573,5 +594,5 @@ class Raft:
 
 
 def _unnamed(id: str) -> str:
-    """Whichever ledger that member has."""
+    """Strip the ledger id from a Raft id, leaving "member id/"."""
     return id.partition("/")[0] + "/"

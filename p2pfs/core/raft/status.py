@@ -6,10 +6,10 @@ from typing import NamedTuple
 
 
 class RaftStatus(NamedTuple):
-    """Ids are member ids. Without voters there is no ledger: no bucket or access key was ever created."""
+    """Raft state, with member ids. Without voters there is no ledger: no bucket or access key was ever created."""
 
     leader: str = ""
-    """Empty: this node knows of none."""
+    """Empty if this node knows of no leader."""
     voters: tuple[str, ...] = ()
     term: int = 0
     applied: int = 0

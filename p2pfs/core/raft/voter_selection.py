@@ -1,4 +1,4 @@
-"""Who should be a keeper: one change at a time, and none without need."""
+"""Chooses the Raft voters, with one change at a time and no unnecessary changes."""
 
 from __future__ import annotations
 
@@ -7,43 +7,44 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 OUT_AFTER_S = 600.0
-"""After so long without it a keeper is replaced."""
+"""A voter is replaced after it has been dead for this long."""
 
 
 class VoterCandidate(NamedTuple):
-    """A member as one that could be, or is, a keeper."""
+    """A member that is a voter or could become one."""
 
     keeper: str
-    """Its id, with that of the ledger it has now."""
+    """Its Raft id, which includes its current ledger id."""
     zone: str = ""
     away_s: float = 0.0
-    """For how long it has been dead; 0: it lives."""
+    """How long it has been dead; 0 if it is alive."""
     leaves: bool = False
-    """It drains: it is no keeper if another one can be."""
+    """It is draining, and should not be a voter if another member can be."""
 
 
 def wanted_keepers(members: int) -> int:
-    """How many there should be, of so many members."""
+    """Return the target number of voters for a cluster of this size."""
     return 5 if members >= 7 else min(members, 3)
 
 
 def next_voters(
     voters: tuple[str, ...], candidates: Iterable[VoterCandidate], out_after_s: float = OUT_AFTER_S
 ) -> tuple[str, ...]:
-    """The voters after the next change, one more or one less than today; the same when all is well.
+    """Return the voters after the next addition or removal, or unchanged if none is needed.
 
-    `candidates`: all members that did not leave and were not forgotten. A voter that is none of them is gone for good,
-    be it that its member left or that its ledger did.
+    `candidates` are all members that have neither left nor been forgotten. A voter that is not among them is
+    permanently lost, because either its member or its ledger is gone.
     """
     known = {one.keeper: one for one in candidates}
     is_out = {id for id, one in known.items() if one.away_s >= out_after_s}
     staying = {id for id, one in known.items() if id not in is_out and not one.leaves}
     fresh = [one for id, one in sorted(known.items()) if id in staying - set(voters) and not one.away_s]
-    # Two of three are no better than three of which one is away: that one may come back.
+    # Two voters are no better than three with one down, which may still return.
     size = max(wanted_keepers(len(staying)), min(3, len(known)))
     kept = [id for id in voters if id in staying]
 
-    # The dead go first, for the new one could not replace their votes before. Who leaves stays until there is another.
+    # Remove dead voters first, since adding one before that would raise the quorum. A draining voter stays until it has
+    # a replacement.
     gone = [id for id in voters if id not in known]
     gone += sorted(is_out & set(voters), key=lambda id: -known[id].away_s) if fresh or len(voters) > size else []
     if not gone and len(kept) < size and fresh:

@@ -1,7 +1,7 @@
-"""What a node still has to tell the others about members: SWIM's infection-style dissemination (section 4.1).
+"""The queue of membership updates to gossip: SWIM's infection-style dissemination (section 4.1).
 
-Each row travels on a bounded number of messages, the least told first. The bound, a small multiple of the
-logarithm of the cluster's size, is the caller's.
+Each row is piggybacked on a bounded number of messages, least sent first. The caller supplies the bound, a small
+multiple of the logarithm of the cluster size.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from p2pfs.core.swim.member import Member
 
 
 class _Item(NamedTuple):
-    """Sorts by what to tell first: the least told, of those the newest."""
+    """A queued row. Items sort by transmit count, then newest first."""
 
     told: int
     age: int
@@ -22,22 +22,22 @@ class _Item(NamedTuple):
 
 
 class Broadcasts:
-    """Rows that still have to be told, and how often each was; of a suspect, one row for each accuser."""
+    """Rows awaiting broadcast, with their transmit counts. A suspect has one row for each accuser."""
 
     def __init__(self) -> None:
         self._items: dict[str, dict[str, _Item]] = {}
         self._ages = count(0, -1)
 
     def replace(self, row: Member) -> None:
-        """Tell this row, and nothing older of that member."""
+        """Queue a row, dropping any older ones for that member."""
         self._items[row.id] = {row.accuser: _Item(0, next(self._ages), row)}
 
     def add(self, row: Member) -> None:
-        """Tell this row too: one more accuser."""
+        """Queue a suspect row from an additional accuser."""
         self._items.setdefault(row.id, {})[row.accuser] = _Item(0, next(self._ages), row)
 
     def take(self, limit: int, times: int, is_heard: bool, skip: str) -> list[Member]:
-        """The rows to tell now; each is counted, when somebody hears it, and dropped when it was told `times`."""
+        """Return the rows to send now. The send counts only if `is_heard`; a row is dropped after `times` sends."""
         waiting = (item for id, items in self._items.items() if id != skip for item in items.values())
         chosen = heapq.nsmallest(limit, waiting, key=lambda item: item[:2])
         for item in chosen if is_heard else ():

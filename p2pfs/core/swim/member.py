@@ -1,9 +1,8 @@
-"""A row of the membership table: what one member says of itself, and what is said of it; its form as JSON.
+"""A row of the SWIM membership table, and its JSON encoding.
 
-Rows are merged by taking the larger `precedence`, so that merging is commutative, associative and idempotent,
-and a table only ever moves up. The order is SWIM's (Das, Gupta and Motivala, "SWIM: Scalable
-Weakly-consistent Infection-style Process Group Membership Protocol", 2002, section 4.2), made total by the
-row's content.
+Merging keeps the row with the larger `precedence`, so it is commutative, associative, idempotent and monotonic. The
+order is SWIM's (Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership
+Protocol", 2002, section 4.2), with ties broken by the row's content.
 """
 
 from __future__ import annotations
@@ -15,81 +14,82 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 
 STATES = ("alive", "suspect", "dead", "left")
-"""In rising precedence, within one incarnation."""
+"""In order of increasing precedence within one incarnation."""
 MAX_INCARNATION = 2**53 - 1
 MAX_ROWS = 1024
-"""Rows of one message that are read, and of the table."""
+"""Limit on the rows in one message and in the table."""
 MAX_NEWS = 64
-"""Rows of a PING that are read."""
+"""Limit on the rows in a PING."""
 MAX_TEXT = 64
-"""Characters of a name, a zone, a version."""
+"""Limit on the characters of a name, zone or version."""
 MAX_ADDRESSES = 8
-"""Of one member."""
+"""Limit on the addresses of one member."""
 MAX_DEAD_S = 10 * 365 * 24 * 3600
-"""For how long a member can be said to be dead: whoever is for longer, is for so long."""
+"""Larger values of `dead_s` are clamped to this."""
 MAX_CAPACITY = 10_000.0
-"""As `[node] capacity` allows it: who claimed more would own everything."""
+"""The limit of `[node] capacity`. A member that claimed more could own every shard."""
 ID = re.compile(r"[0-9A-Za-z._-]{1,128}")
 ADDRESS = re.compile(
     r"(?:\[[0-9A-Fa-f:.]{2,45}(?:%[0-9A-Za-z._-]{1,16})?\]|[0-9A-Za-z._-]{1,253}):([0-9]{1,5})"
 )
-"""HOST:PORT; the port is still to be compared with its limits."""
+"""HOST:PORT. The port's range must be checked separately."""
 
 
 class Member(NamedTuple):
-    """A row. Only the member itself raises its incarnation, and changes what follows it, up to `free_bytes`."""
+    """A membership row. Only the member itself raises `incarnation` or changes the fields from there to `free_bytes`.
+    """
 
     id: str
-    """Node id: hash of its public key."""
+    """The node id, a hash of its public key."""
     name: str
     addresses: tuple[str, ...]
-    """`host:port`, the best one first."""
+    """`host:port` addresses, the preferred one first."""
     state: str = "alive"
     """One of STATES."""
     incarnation: int = 0
-    """Begins with the wall clock's milliseconds at start, so that a later life outranks the rows of an earlier one."""
+    """Starts at the wall clock's milliseconds at startup, so that a restarted node supersedes its earlier rows."""
     zone: str = ""
     capacity: float = 1.0
     """Weight in placement."""
     version: str = ""
     drains: bool = False
-    """It gives its shards away. A wish and no state: it holds while the member is suspect or dead, too."""
+    """The member is giving up its shards. This is independent of `state`, so it persists while suspect or dead."""
     used_bytes: int = 0
-    """Space figures travel along and have no part in precedence; the member's own word for them is the newest."""
+    """Disk usage does not affect precedence. The member's own report is taken as the newest."""
     free_bytes: int = 0
     fault: str = ""
-    """Why its disk takes nothing; empty when it does. It travels along as the space figures do."""
+    """Why its disk rejects writes; empty if it is healthy. It is propagated like disk usage."""
     fault_s: int = 0
-    """For how long by now."""
+    """How long the fault has lasted."""
     accuser: str = ""
-    """Of a suspect row: who accuses, so that Lifeguard can count independent accusers."""
+    """In a suspect row, the member that suspects it, so that Lifeguard can count independent suspicions."""
     dead_s: int = 0
-    """Of a dead row, and of one that left: for how long by now, as far as the sender knows."""
+    """How long the member has been dead or gone, as far as the sender knows."""
 
     @property
     def precedence(self) -> tuple[Any, ...]:
-        """Of two rows with one id, the one in which this is larger holds."""
+        """The sort key for merging: of two rows with the same id, the larger one wins."""
         return (self.incarnation, STATES.index(self.state), self.drains, self.capacity, self.zone, self.name,
                 self.addresses, self.version)
 
     @property
     def is_reachable(self) -> bool:
-        """Worth talking to: alive, or only suspect."""
+        """Whether the member is worth contacting: alive or only suspect."""
         return self.state in ("alive", "suspect")
 
     @property
     def shown_state(self) -> str:
-        """What `peers` prints: its state; of one that is alive `no-disk` when that fails, or `draining`."""
+        """The state that `peers` prints. An alive member shows as `no-disk` or `draining` where that applies."""
         if self.fault and self.state == "alive":
             return "no-disk"
         return "draining" if self.drains and self.state == "alive" else self.state
 
     def has_room(self, size: int) -> bool:
-        """Its disk takes so many bytes more, as far as is known."""
+        """Return whether, by its last report, the member's disk can take `size` more bytes."""
         return not self.fault and self.free_bytes >= size
 
     def to_wire(self) -> dict[str, Any]:
-        """A JSON object; fields that are as in a new row are left out."""
+        """Encode as a JSON object, omitting optional fields that have their defaults."""
         row = self._asdict()
         short = {field: row[field] for field in row if row[field] != Member._field_defaults.get(field)}
         always = {"addresses": list(self.addresses), "state": self.state, "incarnation": self.incarnation}
@@ -97,7 +97,7 @@ class Member(NamedTuple):
 
     @classmethod
     def from_wire(cls, value: object) -> Member:
-        """Check a parsed JSON value. Fields that are not known here are ignored. Raises ProtocolError."""
+        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("a membership row is no object")
         missing = [field for field in _REQUIRED if field not in value]
@@ -108,27 +108,27 @@ class Member(NamedTuple):
 
 
 def machine_of(address: str) -> str:
-    """The host of HOST:PORT, as the zone of a node that names none: nodes at one address are on one machine.
+    """Return the host of HOST:PORT, the default zone: nodes with the same host address share a machine.
 
-    It travels in the node's row, so that all members reckon with the same zones, whatever version they are.
+    The zone is sent in the node's row, so members of all versions use the same zones.
     """
     return address.rpartition(":")[0].strip("[]")[:MAX_TEXT]
 
 
 def news_to_wire(me: Member, rows: Iterable[Member]) -> dict[str, Any]:
-    """The body of PING and MEMBERS, and of their answers."""
+    """Build the body of a PING or MEMBERS request or response."""
     return {"from": me.to_wire(), "rows": [row.to_wire() for row in rows]}
 
 
 def news_from_wire(value: object, most: int = MAX_ROWS) -> tuple[Member, list[Member]]:
-    """The sender's own row, and the other rows. Raises ProtocolError."""
+    """Decode such a body into the sender's row and the other rows. Raises ProtocolError."""
     rows = value.get("rows") if isinstance(value, dict) else None
     if not isinstance(value, dict) or not isinstance(rows, list) or len(rows) > most:
         raise errors.ProtocolError(f"membership news are a sender and a list of at most {most} rows")
     return Member.from_wire(value.get("from")), [Member.from_wire(row) for row in rows]
 
 
-# --- checks of the fields of a foreign row -----------------------------------------------------------
+# --- field validation for received rows ---
 
 def _bad(field: str, value: object) -> errors.ProtocolError:
     return errors.ProtocolError(f"a membership row's {field} cannot be {ascii(value)[:60]}")

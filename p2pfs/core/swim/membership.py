@@ -1,23 +1,21 @@
-"""Who is in the cluster and who lives: SWIM with Lifeguard's refinements, as a pure state machine.
+"""Cluster membership and failure detection: SWIM with the Lifeguard extensions, as a pure state machine.
 
 Sources: Das, Gupta and Motivala, "SWIM", 2002 (round-robin probes, indirect probes, suspicion and refutation,
-piggybacked news); Dadgar, Phillips and Currey, "Lifeguard", 2018 (local health, shrinking suspicion, buddy).
-Beyond them: rows of dead members stay, and are probed now and then, so that two halves of a split cluster
-find each other again; and a node that stood still itself (stopped, swapped, starved) does not blame the
-others for it.
+piggybacked updates); Dadgar, Phillips and Currey, "Lifeguard", 2018 (local health, dynamic suspicion, buddy system).
+There are two additions. Dead members stay in the table and are probed occasionally, so that a partition heals. A node
+that was itself stalled (stopped, swapped out or starved of CPU) does not suspect others because of it.
 
-The driver does what has to be done with sockets and clocks. `now` is seconds of a clock that only goes
-forward.
+The driver owns the sockets and the clock. `now` is seconds on a monotonic clock. The driver must:
 
-- `tick` at least every `TICK_S`.
-- Often: ping `next_stranger()` likewise, a few at once: somebody whom others told of counts once it was reached.
-- Every `probe_interval_s`: ping `next_probe()` with `me` and `updates(limit, its id)`. An answer within
-  `probe_timeout_s`, or `busy_timeout_s` once its host took the question: `merge` its rows, then `probe_ok`.
-  None: `probe_failed` names helpers; ask them to ping
-  it; then `indirect_ok` when one of them could, else `indirect_failed`. A late answer is still worth a
-  `merge`.
-- Answer a ping: `merge` its rows, then send `me` and `updates(limit, sender's id)`.
-- `next_sync()` now and then names a member to exchange `snapshot()` with: both `merge`.
+- Call `tick` at least every `TICK_S`.
+- Every `probe_interval_s`, ping `next_probe()` with `me` and `updates(limit, its id)`. If it responds within
+  `probe_timeout_s`, or `busy_timeout_s` once its host has accepted the probe, `merge` its rows and call `probe_ok`.
+  Otherwise ask the members that `probe_failed` returns to ping it, and call `indirect_ok` if one succeeds, or else
+  `indirect_failed`. A late response is still worth a `merge`.
+- Frequently ping `next_stranger()` in the same way, a few at a time. A member known only from gossip counts once it has
+  been reached.
+- Answer a ping by merging its rows and then sending `me` and `updates(limit, sender's id)`.
+- Exchange `snapshot()` with the member that `next_sync()` occasionally returns. Both sides `merge`.
 """
 
 from __future__ import annotations
@@ -48,29 +46,29 @@ __all__ = [
 
 TICK_S = 0.1
 SILENT_ROUNDS = 3
-"""A member that we cannot reach lives as long as it reaches us at least once in so many rounds of its probes."""
+"""A member that we cannot reach stays alive if it reaches us at least once in this many probe rounds."""
 HASTY_PROBES = 8
-"""About so many members probe a suspect at once when they hear of it."""
+"""About this many members probe a suspect immediately when they hear of the suspicion."""
 
 
 class Membership:
-    """This node's view of the cluster, with the timers that drive it. Not thread-safe; nothing here blocks.
+    """This node's view of the cluster and the timers that drive it. Not thread-safe; no method blocks.
 
-    `me.incarnation` must be larger than in any earlier life of this node: wall-clock milliseconds do. Should the
-    clock have gone back, the others' rows still say so, and `merge` climbs over them.
+    `me.incarnation` must be larger than in any earlier run of this node; wall-clock milliseconds will do. If the clock
+    has gone back, other nodes still have the larger incarnation, and `merge` raises ours above it.
     """
 
     def __init__(self, me: Member, timing: SwimTiming, chance: RandomSource, revoked: Revocations | None = None) -> None:
         self.me = me
         self.timing = timing
         self.revoked = Revocations() if revoked is None else revoked
-        """Ids whose rows count no longer, whoever tells them."""
+        """Ids whose rows are ignored, whoever sends them."""
         self.refutations = 0
-        """How often others held this node for suspect, dead or left, and it objected."""
+        """How often this node refuted a report that it was suspect, dead or had left."""
         self.contested = 0
-        """How often somebody newer spoke under this node's id from other addresses: an identity used twice."""
+        """How often a newer row had this node's id with other addresses, which indicates a duplicate identity."""
         self.stalls = 0
-        """How often this node stood still for more than `stall_s`."""
+        """How often this node was stalled for more than `stall_s`."""
         self._chance = chance
         self._table = MemberTable(timing)
         self._unconfirmed = UnconfirmedMembers(timing.max_members)
@@ -79,35 +77,36 @@ class Membership:
         self._round = ProbeOrder(chance)
         self._probing: set[str] = set()
         self._burst = 0
-        """Probes that still hurry, because they carry a refutation."""
+        """Remaining probes to send at the burst interval because they carry a refutation."""
         self._sync_soon: list[str] = []
         self._now = self._introduced_at = -math.inf
         self._next_revival = -math.inf
         self._next_sync = -math.inf
 
-    # --- reading ------------------------------------------------------------------------------------
+    # --- queries ---
 
     def get(self, id: str) -> Member | None:
-        """The row of that id, this node's own among them."""
+        """Return a member's row, which may be this node's, or None."""
         return self.me if id == self.me.id else self._table.get(id)
 
     def members(self) -> list[Member]:
-        """All rows but those of members that left; this node first."""
+        """Return the rows of all members that have not left, this node first."""
         return [self.me, *self._table.in_state("alive", "suspect", "dead")]
 
     def known(self) -> list[KnownMember]:
-        """The rows of `members` with what was seen of each."""
+        """Return the rows of `members` with this node's observations."""
         others = (one for one in self._table.known() if one.member.state != "left")
         return [KnownMember(self.me, 0.0), *others]
 
     def snapshot(self) -> list[Member]:
-        """Every row, for an exchange of whole tables and for keeping on disk; this node first."""
+        """Return every row, this node first, for a full sync or for saving to disk."""
         return [self.me, *(self._table.dated(row, self._now) for row in self._table.in_state(*STATES))]
 
     def owners_candidates(self, now: float, out_after_s: float) -> list[Candidate]:
-        """Who takes part in placement: all but those that left, drain, or are dead for `out_after_s` or longer.
+        """Return the members that take part in placement.
 
-        Nor do the dead that this node never met: they are others' word alone.
+        This excludes those that left, are draining, have been dead for `out_after_s`, or are dead and known only from
+        gossip.
         """
         others = (
             one.member for one in self._table.known()
@@ -119,9 +118,9 @@ class Membership:
         ]
 
     def unmet(self) -> list[UnconfirmedMember]:
-        """Members that others told of lately and that were not met: they may exist, and know what we do not.
+        """Return the recently gossiped members that were not reached. They may exist and have data that we lack.
 
-        Without those that left, by what is known here: who was off has not heard of it yet, and tells old news.
+        Members known to have left are excluded, since a node that was down may still gossip their old rows.
         """
         return [told for told in self._unconfirmed.unmet(self._now) if not self._has_left(told.row)]
 
@@ -131,27 +130,27 @@ class Membership:
 
     @property
     def left_out(self) -> int:
-        """Rows that found no room in the table, since the start."""
+        """The number of rows that did not fit in the table since startup."""
         return self._table.refused
 
     def probe_interval_s(self) -> float:
-        """How long to wait before the next probe: longer when this node is slow, short when it has to refute."""
+        """Return the delay before the next probe: longer if this node is slow, and short while it is refuting."""
         if self._burst:
             return self.timing.burst_interval_s
         return self.timing.probe_interval_s * self._health.multiplier
 
     @property
     def probe_timeout_s(self) -> float:
-        """How long to wait for an answer to a probe: longer when this node is slow."""
+        """The probe timeout, which grows when this node is slow."""
         return self._health.patience_s(self.timing.probe_timeout_s)
 
     @property
     def busy_timeout_s(self) -> float:
-        """The same, of a member whose host has taken the probe: it is not gone, and may be short of CPU."""
+        """The probe timeout once the member's host has accepted the probe: it is up but may be short of CPU."""
         return self._health.patience_s(self.timing.busy_s)
 
     def unreached(self) -> list[Member]:
-        """Members that reach this node, and that it cannot reach: a firewall or a router is between."""
+        """Return the members that can reach this node but that it cannot reach, as behind a firewall or NAT."""
         found = (self._table.get(id) for id in sorted(self._table.reachable) if self._reaches_us_only(id))
         return [member for member in found if member is not None]
 
@@ -161,14 +160,14 @@ class Membership:
 
     @property
     def _may_accuse(self) -> bool:
-        """Not while members get to know each other, nor while short of CPU: then silence says little."""
+        """False during the startup grace period and under CPU starvation, when a timeout proves little."""
         is_starting = self._now - self._introduced_at < self.timing.start_s
         return not is_starting and self._health.late_s < self.timing.probe_timeout_s / 2
 
-    # --- probing ------------------------------------------------------------------------------------
+    # --- probing ---
 
     def next_probe(self, now: float) -> Member | None:
-        """Whom to ping: everyone once a round, in an order of chance (SWIM 4.3); now and then somebody dead."""
+        """Return the member to ping: each once per round in random order (SWIM 4.3), and occasionally a dead one."""
         self._advance(now)
         self._burst = max(0, self._burst - 1)
         target = self._pick_dead(now)
@@ -179,7 +178,7 @@ class Membership:
         return target
 
     def next_stranger(self, now: float) -> Member | None:
-        """Whom to ping because others told of it: it has to be met before it counts. None when there is nobody."""
+        """Return an unconfirmed member to ping, or None. It counts as a member only once it has been reached."""
         self._advance(now)
         target = self._unconfirmed.next()
         if target:
@@ -194,27 +193,30 @@ class Membership:
         return self._chance.sample(dead, k=1)[0] if dead else None
 
     def probe_ok(self, now: float, id: str, rtt_s: float) -> None:
-        """It answered in time."""
+        """Record that the member answered a probe in time."""
         self._advance(now)
         self._probing.discard(id)
         self._health.answered(rtt_s)
         self._table.saw(now, id, rtt_s)
 
     def probe_failed(self, now: float, id: str) -> list[Member]:
-        """It did not answer: who may try for us. Follow with `indirect_ok` or `indirect_failed`, helpers or none."""
+        """Record a failed probe and return the members to ask for an indirect one.
+
+        Follow with `indirect_ok` or `indirect_failed`, even if the list is empty.
+        """
         self._advance(now)
         told = self._unconfirmed.told(id)
         if id in self._probing:
             self._table.missed(now, id)
         if id not in self._probing or not (told or id in self._table.reachable):
             return []
-        # Who told of somebody that does not exist would also say that it answers.
+        # A member that invented this one would also claim that it responds.
         apart = (id, told.teller if told else "")
         helpers = sorted(row for row in self._table.in_state("alive") if row.id not in apart)
         return self._chance.sample(helpers, k=min(self.timing.helpers, len(helpers)))
 
     def indirect_ok(self, now: float, id: str) -> list[MemberChange]:
-        """A helper reached it."""
+        """Record that an indirect probe reached the member."""
         self._advance(now)
         self._probing.discard(id)
         told = self._unconfirmed.told(id)
@@ -226,9 +228,9 @@ class Membership:
     def indirect_failed(
         self, now: float, id: str, silent_helpers: int = 0, is_refused: bool = False
     ) -> list[MemberChange]:
-        """No helper reached it: it is suspect. Helpers that did not even say so speak against ourselves.
+        """Record that all indirect probes failed, and suspect the member. `silent_helpers` worsen our local health.
 
-        `is_refused`: its host said that nobody listens there, which is no sign of anybody being slow.
+        `is_refused` means that its host refused the connection, which cannot be blamed on slowness.
         """
         self._advance(now)
         is_stranger = self._unconfirmed.told(id) is not None
@@ -248,12 +250,13 @@ class Membership:
             return []
         return self._take(now, row._replace(state="suspect", accuser=self.me.id), self.me.id)
 
-    # --- news ---------------------------------------------------------------------------------------
+    # --- gossip ---
 
     def merge(self, now: float, rows: Iterable[Member], source_id: str) -> list[MemberChange]:
-        """Take the rows of a message, the sender's own among them, or those kept on disk (empty source: no news).
+        """Merge the rows of a message, including the sender's, or saved rows (empty `source_id`; not broadcast).
 
-        Of members that this node never met it takes the word only of themselves, and of others that they are dead.
+        For a member that this node has never contacted, only its own row or a report that it is dead or has left is
+        accepted.
         """
         self._advance(now)
         changes = []
@@ -285,10 +288,10 @@ class Membership:
         return [change]
 
     def _schedule(self, change: MemberChange, source_id: str) -> None:
-        """Probe a new member somewhere in this round, and a new suspect next of all: so it hears of it at once.
+        """Probe a new member within this round, and a new suspect next, so that it learns of the suspicion at once.
 
-        That brings its refutation, or confirms the suspicion. In a large cluster only a few of those who hear of it
-        do so, by lot, or all would fall upon the suspect.
+        That yields either a refutation or a confirmation. In a large cluster only a random few do this, to avoid
+        flooding the suspect.
         """
         id = change.member.id
         if change.new == "suspect":
@@ -318,7 +321,8 @@ class Membership:
         return self.timing.retransmit * math.ceil(math.log10(self._table.size + 1))
 
     def updates(self, limit: int, to_id: str) -> list[Member]:
-        """Rows to send along to a member. What is held against the receiver comes first (Lifeguard's buddy)."""
+        """Return the rows to piggyback for a member. An accusation against it comes first (Lifeguard's buddy system).
+        """
         receiver = self._table.get(to_id)
         accusation = [receiver] if receiver and receiver.state != "alive" else []
         is_heard = receiver is None or receiver.is_reachable
@@ -327,11 +331,11 @@ class Membership:
         return [self._table.dated(row, self._now) for row in accusation + news]
 
     def revoked_updates(self) -> list[str]:
-        """Revoked ids to send along to any member."""
+        """Return the revoked ids to piggyback on the next message."""
         return self.revoked.news(self._times())
 
     def next_sync(self, now: float) -> Member | None:
-        """With whom to exchange the whole table now; None while it is not time."""
+        """Return the member for a full table exchange, or None if none is due."""
         self._advance(now)
         while self._sync_soon:
             id = self._sync_soon.pop()
@@ -343,10 +347,10 @@ class Membership:
         self._next_sync = now + self.timing.sync_interval_s * (0.5 + self._chance.random())
         return None if is_first else self._table.get(self._chance.sample(sorted(self._table.reachable), k=1)[0])
 
-    # --- time ---------------------------------------------------------------------------------------
+    # --- timers ---
 
     def tick(self, now: float, late_s: float = 0.0) -> list[MemberChange]:
-        """Let timers expire: suspects die, rows of those that left go. `late_s`: so much too late comes this call."""
+        """Declare timed-out suspects dead and drop expired rows. `late_s` is how late this call is."""
         self._advance(now)
         self._health.ticked(late_s)
         changes = self._table.expire(now)
@@ -355,7 +359,8 @@ class Membership:
         return changes
 
     def _advance(self, now: float) -> None:
-        """Notice that we stood still: what did not come in that time proves nothing against the others."""
+        """Advance the clock and detect a local stall, during which missing responses say nothing about other members.
+        """
         gap = now - self._now
         if math.isinf(gap):
             self._introduced_at = now
@@ -367,29 +372,29 @@ class Membership:
         self._probing.clear()
         self._table.delay(gap)
 
-    # --- this node, and the operator ----------------------------------------------------------------
+    # --- local and operator changes ---
 
     def update_self(self, **fields: Any) -> None:
-        """Change name, addresses, zone, capacity or version of this node, and tell everybody."""
+        """Change this node's name, addresses, zone, capacity or version, and broadcast the change."""
         if any(getattr(self.me, field) != value for field, value in fields.items()):
             self._raise(self.me.incarnation, **fields)
 
     def report_disk(self, used_bytes: int, free_bytes: int, fault: str = "", fault_s: int = 0) -> None:
-        """New figures; they travel along with this node's own messages."""
+        """Update the disk usage that this node's own messages carry."""
         self.me = self.me._replace(
             used_bytes=used_bytes, free_bytes=free_bytes, fault=fault[:MAX_TEXT], fault_s=fault_s
         )
 
     def drain(self, is_wanted: bool = True) -> None:
-        """Give up this node's shards, or take them back."""
+        """Start or stop giving up this node's shards."""
         self.update_self(drains=is_wanted)
 
     def leave(self) -> None:
-        """Say goodbye: tell the news with the next probes, then stop. There is no way back in this life."""
+        """Announce departure with the next probes, after which the driver stops. Only a restart reverses this."""
         self._raise(self.me.incarnation, state="left")
 
     def forget(self, now: float, id: str) -> MemberChange:
-        """Strike a dead member, everywhere. Should it live after all, it will say so. Raises NotFound, Refused."""
+        """Remove a dead member cluster-wide. If it is alive after all, it refutes this. Raises NotFound or Refused."""
         self._advance(now)
         row = self._table.get(id)
         if row is None or row.state == "left":
@@ -399,7 +404,7 @@ class Membership:
         return self._take(now, row._replace(state="left", dead_s=0), self.me.id)[0]
 
     def revoke(self, now: float, ids: Iterable[str]) -> list[MemberChange]:
-        """Take ids onto the list of those that are revoked, and strike their members, alive or not."""
+        """Add ids to the revocation list and remove their members, alive or not."""
         self._advance(now)
         changes = []
         for id in self.revoked.merge(ids):

@@ -1,4 +1,4 @@
-"""In which order members are probed: everyone once a round, in an order of chance (SWIM, section 4.3)."""
+"""The probe order: each member once per round, in random order (SWIM, section 4.3)."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ class RandomSource(Protocol):
     """The part of `random.Random` that is used here."""
 
     def shuffle(self, x: MutableSequence[Any], /) -> None:
-        """Bring into an order of chance."""
+        """Shuffle in place."""
 
     def sample(self, population: Sequence[T], /, k: int) -> list[T]:
-        """Choose k different ones."""
+        """Choose k distinct elements."""
 
     def random(self) -> float:
-        """Between 0 and 1."""
+        """Return a number in [0, 1)."""
 
 
 class ProbeOrder:
-    """The ids whose turn is still to come in this round."""
+    """The ids that remain to be probed in this round."""
 
     def __init__(self, chance: RandomSource) -> None:
         self._chance = chance
         self._ids: list[str] = []
 
     def next(self, reachable: set[str]) -> str | None:
-        """Whose turn it is; after the last one a new round begins. None when nobody is reachable."""
+        """Return the next id, starting a new round if needed. Return None if no member is reachable."""
         while self._ids:
             id = self._ids.pop()
             if id in reachable:
@@ -39,10 +39,10 @@ class ProbeOrder:
         return self._ids.pop() if self._ids else None
 
     def put_first(self, id: str) -> None:
-        """It is next."""
+        """Probe this member next."""
         self._ids.append(id)
 
     def put_somewhere(self, id: str) -> None:
-        """A new member gets a turn in this round, too."""
+        """Insert a new member at a random position in the current round."""
         if self._ids:
             self._ids.insert(int(self._chance.random() * (len(self._ids) + 1)), id)

@@ -1,8 +1,8 @@
-"""Which keys count no longer: a set of ids, of members and clients, that only grows and is merged by union.
+"""The revocation list: a grow-only set of member and client ids, spread by gossip and merged by union.
 
-So nodes agree whatever order they hear in, nobody can take an id off the list again, and two halves of a split cluster
-have one list as soon as they meet. It is bounded: once it is full, what is on it stays, and others are refused, so that
-nobody can push an id out. CRLs or OCSP would need an issuer that is always there.
+Nodes converge regardless of message order, an id can never be removed, and the halves of a partitioned cluster share
+one list as soon as they reconnect. The list is bounded. When it is full it rejects new ids, so that flooding cannot
+evict one. CRLs or OCSP would need an issuer that is always available.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from p2pfs import errors
 
 MAX_IDS = 4096
 MAX_NEWS = 32
-"""Ids that travel with one probe."""
+"""Limit on the ids piggybacked on one probe."""
 ID = re.compile(r"[a-z2-7]{32}")
 
 
 class Revocations:
-    """The list, and what of it is still to be told. Not thread-safe."""
+    """The revoked ids and their pending broadcasts. Not thread-safe."""
 
     def __init__(self, ids: Iterable[str] = ()) -> None:
         self.refused = 0
         """How often an id was refused because the list is full."""
         self._ids: set[str] = set()
         self._told: dict[str, int] = {}
-        """How often each recent one was told."""
+        """The transmit count of each recently added id."""
         self.merge(ids)
 
     def __contains__(self, id: object) -> bool:
@@ -38,11 +38,11 @@ class Revocations:
         return len(self._ids)
 
     def all(self) -> list[str]:
-        """Every id, in order."""
+        """Return all ids, sorted."""
         return sorted(self._ids)
 
     def merge(self, ids: Iterable[str]) -> list[str]:
-        """Take ids in; those that are new here, and will be told on."""
+        """Add ids, and return those that are new. They are queued for broadcast."""
         new = []
         for id in dict.fromkeys(ids):
             if id in self._ids:
@@ -56,7 +56,7 @@ class Revocations:
         return new
 
     def news(self, times: int) -> list[str]:
-        """The ids to tell with the next probe, the least told first; each is told `times`, then by whole lists only."""
+        """Return the ids for the next probe, least sent first. After `times` sends, only a full sync spreads an id."""
         chosen = heapq.nsmallest(MAX_NEWS, self._told, key=lambda id: (self._told[id], id))
         for id in chosen:
             self._told[id] += 1
@@ -66,12 +66,12 @@ class Revocations:
 
 
 def to_wire(ids: list[str]) -> dict[str, Any]:
-    """The field of a membership message."""
+    """Return the field to add to a membership message."""
     return {"revoked": ids} if ids else {}
 
 
 def from_wire(message: dict[str, Any]) -> list[str]:
-    """The ids in a membership message; none where it has no such field. Raises ProtocolError."""
+    """Return the revoked ids in a membership message, if any. Raises ProtocolError."""
     ids = message.get("revoked", [])
     if not isinstance(ids, list) or len(ids) > MAX_IDS:
         raise errors.ProtocolError(f"revoked is a list of at most {MAX_IDS} ids")

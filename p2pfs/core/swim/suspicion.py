@@ -1,8 +1,8 @@
-"""How long a suspected member has to refute, and how far a node trusts itself: Lifeguard's two dampers.
+"""Lifeguard's two defenses against false failure reports: dynamic suspicion timeouts and local health.
 
-Source: Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection",
-2018, sections IV-A (local health multiplier) and IV-B (suspicion). All times in seconds, on any clock that
-only goes forward; nothing here reads one.
+Source: Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection", 2018,
+sections IV-A (local health multiplier) and IV-B (suspicion). Times are seconds on any monotonic clock, supplied by the
+caller.
 """
 
 from __future__ import annotations
@@ -10,21 +10,21 @@ from __future__ import annotations
 import math
 
 MAX_LOCAL_HEALTH = 8
-"""Lifeguard's S: a node that trusts itself least probes nine times slower."""
+"""Lifeguard's S. At the worst health score a node probes nine times more slowly."""
 LATE_TIMES = 10
-"""A node that gets round to things so much later than it should waits so many times as long for answers, too."""
+"""Probe timeouts grow by this multiple of the node's own scheduling delay."""
 USUAL_TIMES = 4
-"""And so many times as long as answers usually take: on a busy machine, or far away."""
+"""Probe timeouts also grow by this multiple of the average round-trip time, for busy or distant machines."""
 LATE_MAX_S = 0.5
 LATE_FADES = 0.9
-"""From one tick to the next."""
+"""Decay of the scheduling delay per tick."""
 
 
 def suspicion_timeout_s(confirmations: int, wanted: int, min_s: float, max_s: float) -> float:
-    """How long after its start a suspicion becomes a death.
+    """Return how long after its start a suspicion declares the member dead.
 
-    `confirmations`: members, other than the first, that accuse independently; `wanted`: Lifeguard's K, the
-    number of them from which on it is `min_s`. Falls with the logarithm, for the first ones say the most.
+    `confirmations` counts the independent accusers after the first. `wanted` is Lifeguard's K, the count at which the
+    timeout reaches `min_s`. It falls logarithmically because the first confirmations carry the most information.
     """
     if confirmations >= wanted:
         return min_s
@@ -32,7 +32,7 @@ def suspicion_timeout_s(confirmations: int, wanted: int, min_s: float, max_s: fl
 
 
 class Suspicion:
-    """One suspected member: since when, and who accuses it."""
+    """The start time and the accusers of one suspected member."""
 
     def __init__(self, since: float, accuser: str, wanted: int, min_s: float, max_s: float) -> None:
         self._since = since
@@ -42,56 +42,56 @@ class Suspicion:
         self._max_s = max_s
 
     def confirm(self, accuser: str) -> bool:
-        """Count an accuser; True when it is news that others should hear: a new one, among the first K."""
+        """Count an accuser. Return True if it is new and among the first K, and so should be broadcast."""
         if accuser in self._accusers or len(self._accusers) > self._wanted:
             return False
         self._accusers.add(accuser)
         return True
 
     def delay(self, by_s: float) -> None:
-        """Give more time: we stood still ourselves, and heard no refutation meanwhile."""
+        """Extend the deadline, because this node was stalled and could not receive a refutation."""
         self._since += by_s
 
     @property
     def deadline(self) -> float:
-        """When the suspect is dead."""
+        """When the suspect is declared dead."""
         confirmations = len(self._accusers) - 1
         return self._since + suspicion_timeout_s(confirmations, self._wanted, self._min_s, self._max_s)
 
 
 class LocalHealth:
-    """Lifeguard's local health multiplier: how far our own slowness may be what makes others look dead."""
+    """Lifeguard's local health multiplier, which estimates how much this node's own slowness makes others look dead."""
 
     def __init__(self) -> None:
         self._score = 0
         self._usual_s = 0.0
-        """Moving average of the time that answers take, whoever gives them."""
+        """Moving average of the probe round-trip time over all members."""
         self.late_s = 0.0
-        """How much later than it should this node got round to something lately: it is short of CPU."""
+        """This node's recent scheduling delay, a sign of CPU starvation."""
 
     @property
     def multiplier(self) -> int:
-        """What to stretch the probe interval and timeout by: 1 to MAX_LOCAL_HEALTH + 1."""
+        """The factor for the probe interval and timeout: 1 to MAX_LOCAL_HEALTH + 1."""
         return self._score + 1
 
     def better(self) -> None:
-        """A probe was answered in time."""
+        """Improve the score after a probe was answered in time."""
         self._score = max(0, self._score - 1)
 
     def worse(self) -> None:
-        """A helper was silent, we had to refute, or we stood still."""
+        """Worsen the score, for example after a silent indirect prober, a refutation or a stall."""
         self._score = min(MAX_LOCAL_HEALTH, self._score + 1)
 
     def answered(self, after_s: float) -> None:
-        """A probe was, after so long."""
+        """Record a probe that was answered after `after_s`."""
         self.better()
         self._usual_s += (after_s - self._usual_s) / 8
 
     def ticked(self, late_s: float) -> None:
-        """Something that is due every `TICK_S` was done, so much too late."""
+        """Record that the periodic tick ran `late_s` late."""
         self.late_s = max(late_s, LATE_FADES * self.late_s)
 
     def patience_s(self, timeout_s: float) -> float:
-        """How long to wait for what takes `timeout_s` at most where nobody is slow."""
+        """Return `timeout_s` extended for local health, scheduling delay and the usual round-trip time."""
         slowness_s = LATE_TIMES * min(self.late_s, LATE_MAX_S) + USUAL_TIMES * self._usual_s
         return timeout_s * self.multiplier + slowness_s

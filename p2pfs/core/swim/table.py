@@ -1,6 +1,6 @@
-"""The membership table: one row a member, merged by precedence, and the timers of those under suspicion.
+"""The SWIM membership table: one row per member, merged by precedence, and the suspicion timers.
 
-What rows mean for this node, whom to probe and what to tell is `core/swim/membership.py`.
+The protocol itself, including probing and gossip, is in `core/swim/membership.py`.
 """
 
 from __future__ import annotations
@@ -14,41 +14,42 @@ from p2pfs.core.swim.suspicion import Suspicion
 
 
 class SwimTiming(NamedTuple):
-    """How fast, and how sure. The defaults find a killed member within 5 s in clusters of up to about ten."""
+    """Failure detector settings. The defaults detect a killed member within 5 s in clusters of up to about ten."""
 
     probe_interval_s: float = 0.5
     probe_timeout_s: float = 0.5
     busy_s: float = 5.0
-    """Instead of `probe_timeout_s`, for a member whose host took the question: its program runs, and may lack CPU."""
+    """Replaces `probe_timeout_s` once the member's host has accepted the probe: its process runs but may lack CPU."""
     helpers: int = 3
-    """Members that are asked for an indirect probe."""
+    """Number of members asked for an indirect probe."""
     suspicion_min_s: float = 2.2
-    """Suspect to dead when enough others agree; more by the logarithm in clusters of more than ten."""
+    """Time from suspect to dead with enough confirmations. It grows logarithmically above ten members."""
     suspicion_max_factor: float = 3.0
-    """How many times longer it is when nobody agrees."""
+    """How many times longer that takes without any confirmation."""
     confirmations: int = 2
-    """Independent accusers, beyond the first, that are enough (Lifeguard's K)."""
+    """Number of independent accusers after the first that is enough (Lifeguard's K)."""
     retransmit: int = 4
-    """News are told this many times the logarithm of the number of members (SWIM's lambda)."""
+    """An update is sent this many times the logarithm of the cluster size (SWIM's lambda)."""
     burst_interval_s: float = 0.1
-    """Between the probes that carry a refutation of ours: it races with timers."""
+    """Interval between probes that carry this node's refutation, which races with suspicion timers."""
     sync_interval_s: float = 30.0
-    """Between exchanges of the whole table with one member."""
+    """Interval between full table exchanges with one member."""
     revive_interval_s: float = 5.0
-    """Between probes of members that are dead."""
+    """Interval between probes of dead members."""
     forget_after_s: float = 90 * 24 * 3600.0
-    """How long the row of a member that left is kept: who was off for less does not bring it back with old news."""
+    """How long the row of a member that left is kept, so that a node that was down for less cannot resurrect it."""
     stall_s: float = 1.0
-    """No call for so long means that this node stood still."""
+    """A gap this long between calls means that this node was stalled."""
     start_s: float = 5.0
-    """For so long after its start, and after it came to know somebody new, a node accuses nobody: where many start
-    together all are busy with introductions."""
+    """Grace period without suspicions after startup and after discovering a member. Nodes that start together are busy
+    with handshakes.
+    """
     max_members: int = MAX_ROWS
     """Rows beyond this many are refused."""
 
 
 class MemberChange(NamedTuple):
-    """A row that is news; `old` is its state before, empty for a new one. Old and new state may be the same."""
+    """An updated row. `old` is the previous state, or empty for a new member, and may equal `new`."""
 
     member: Member
     old: str
@@ -56,20 +57,20 @@ class MemberChange(NamedTuple):
 
 
 class KnownMember(NamedTuple):
-    """A row, with what this node has seen for itself. Times on the driver's clock."""
+    """A row with this node's own observations. Times are on the driver's clock."""
 
     member: Member
     state_since: float
     last_seen: float | None = None
-    """When a message of its own came last."""
+    """When the last message from the member arrived."""
     rtt_s: float | None = None
-    """Moving average of its answers to probes."""
+    """Moving average of its probe round-trip time."""
     is_proven: bool = True
-    """This node met it, in this life or an earlier one; else it is dead by what others say, and nothing but words."""
+    """This node has had contact with it, possibly before a restart. Otherwise it is only reported dead by others."""
 
 
 class _Entry:
-    """What is kept about one member."""
+    """The mutable state kept for one member."""
 
     __slots__ = (
         "is_proven",
@@ -90,11 +91,11 @@ class _Entry:
         self.last_seen: float | None = None
         self.rtt_s: float | None = None
         self.spoke_at = -math.inf
-        """When it told us something itself."""
+        """When it last sent us gossip itself."""
         self.misses = 0
-        """Probes of ours in a row that it did not answer,"""
+        """Number of consecutive probes that it did not answer."""
         self.missed_at = math.inf
-        """and when the first of them was given up."""
+        """When the first of those probes timed out."""
         self.suspicion: Suspicion | None = None
 
 
@@ -103,53 +104,53 @@ class MemberTable:
 
     def __init__(self, timing: SwimTiming) -> None:
         self.reachable: set[str] = set()
-        """Ids of those alive or only suspect."""
+        """Ids of the alive and suspect members."""
         self.refused = 0
-        """Rows that the full table refused, or let go."""
+        """Number of rows rejected or evicted because the table was full."""
         self._timing = timing
         self._entries: dict[str, _Entry] = {}
         self._suspects: set[str] = set()
         self._left: set[str] = set()
         self._next_end = math.inf
-        """No row of a member that left goes before: there may be hundreds, and `expire` is called all the time."""
+        """No row of a departed member expires before this time. It spares the frequent `expire` a scan of hundreds."""
 
     @property
     def size(self) -> int:
-        """Members that are reachable, this node among them."""
+        """The number of reachable members, including this node."""
         return len(self.reachable) + 1
 
-    # --- reading ------------------------------------------------------------------------------------
+    # --- queries ---
 
     def get(self, id: str) -> Member | None:
-        """The row of that id."""
+        """Return a member's row, or None if it is unknown."""
         entry = self._entries.get(id)
         return entry.row if entry else None
 
     def is_proven(self, id: str) -> bool:
-        """It is in the table, and not only because others say that it is dead."""
+        """Return whether the member is in the table, and not merely because others report it dead."""
         entry = self._entries.get(id)
         return entry is not None and entry.is_proven
 
     def in_state(self, *states: str) -> list[Member]:
-        """The rows in any of these states."""
+        """Return the rows in any of these states."""
         return [entry.row for entry in self._entries.values() if entry.row.state in states]
 
     def known(self) -> Iterator[KnownMember]:
-        """Every row, with what was seen of the member."""
+        """Yield every row with this node's observations."""
         for entry in self._entries.values():
             yield KnownMember(entry.row, entry.state_since, entry.last_seen, entry.rtt_s, entry.is_proven)
 
     def dated(self, row: Member, now: float) -> Member:
-        """The row as it is told to others: with the time that its member is dead by now, or since it left."""
+        """Return the row for sending, with `dead_s` updated if the member is dead or has left."""
         entry = self._entries.get(row.id)
         if entry is None or row.state not in ("dead", "left"):
             return row
         return row._replace(dead_s=min(max(0, int(now - entry.state_since)), MAX_DEAD_S))
 
-    # --- writing ------------------------------------------------------------------------------------
+    # --- updates ---
 
     def saw(self, now: float, id: str, rtt_s: float | None = None) -> None:
-        """A message of that member came; `rtt_s` is how long an answer took."""
+        """Record a message from the member. `rtt_s` is the round-trip time if it answered a probe."""
         entry = self._entries.get(id)
         if entry is None:
             return
@@ -160,35 +161,35 @@ class MemberTable:
             entry.rtt_s = rtt_s if entry.rtt_s is None else entry.rtt_s + (rtt_s - entry.rtt_s) / 8
 
     def spoke(self, now: float, id: str) -> None:
-        """That member told us something itself, over a connection that one of us made."""
+        """Record that the member sent us gossip directly, whichever side opened the connection."""
         self.saw(now, id)
         if id in self._entries:
             self._entries[id].spoke_at = now
 
     def missed(self, now: float, id: str) -> None:
-        """It did not answer a probe of ours."""
+        """Record that the member did not answer a probe."""
         entry = self._entries.get(id)
         if entry is not None:
             entry.misses += 1
             entry.missed_at = min(entry.missed_at, now)
 
     def reaches_us_only(self, now: float, id: str, silence_s: float) -> bool:
-        """It has told us something since it does not answer any more, and that is no more than `silence_s` ago."""
+        """Return whether the member has contacted us since it stopped answering probes, and within `silence_s`."""
         entry = self._entries.get(id)
         return entry is not None and entry.misses > 1 and entry.spoke_at > max(entry.missed_at, now - silence_s)
 
     def take(self, now: float, row: Member, source_id: str) -> MemberChange | None:
-        """Merge a row: it replaces the one here when its precedence is larger. None when nothing changed.
+        """Merge a row, which replaces the local one if its precedence is larger. Return None if nothing changed.
 
-        `source_id` told it (empty: this node's disk), and suspects the member, should the row do so without saying.
+        `source_id` is the sender, or empty for this node's disk. It counts as the accuser if a suspect row names none.
         """
         entry = self._entries.get(row.id)
         is_proven = source_id in ("", row.id)
         if entry is None:
             if row.state == "left" and row.dead_s >= self._timing.forget_after_s:
-                return None  # all others let go of it, too
+                return None  # All other nodes are dropping it too.
             if not self._has_room(row.state, is_proven):
-                self.refused += row.state != "left"  # whom nobody misses
+                self.refused += row.state != "left"  # A member that left is no loss.
                 return None
             entry = self._entries[row.id] = _Entry(row, now, is_proven)
             old = ""
@@ -201,9 +202,10 @@ class MemberTable:
         return MemberChange(row, old, row.state)
 
     def _has_room(self, state: str, is_proven: bool) -> bool:
-        """Room for one more row. What others say of the dead fills a half at most, and gives way to who was met.
+        """Make room for one more row if possible.
 
-        Before anybody else those give way that left, the longest ago of them first.
+        Members that are only reported dead fill at most half the table and are evicted for confirmed ones. Members that
+        left are evicted first, oldest first.
         """
         room = self._timing.max_members - 1 - len(self._entries)
         least = 0 if is_proven else self._timing.max_members // 2
@@ -230,7 +232,7 @@ class MemberTable:
         entry.row = row
         if row.state != old:
             entry.state_since = now - (row.dead_s if row.state in ("dead", "left") else 0)
-            if entry.last_seen is not None:  # whatever others say, it was not dead then
+            if entry.last_seen is not None:  # It was alive then, whatever others report.
                 entry.state_since = max(entry.state_since, entry.last_seen)
         (self.reachable.add if row.is_reachable else self.reachable.discard)(row.id)
         (self._suspects.add if row.state == "suspect" else self._suspects.discard)(row.id)
@@ -246,14 +248,14 @@ class MemberTable:
         return Suspicion(now, accuser, wanted, min_s, min_s * self._timing.suspicion_max_factor)
 
     def confirm(self, row: Member, accuser: str) -> bool:
-        """One more member suspects what is suspect here already; True when that is news."""
+        """Record another accuser of a current suspect. Return True if that should be broadcast."""
         entry = self._entries.get(row.id)
         if entry is None or entry.suspicion is None or row.precedence != entry.row.precedence:
             return False
         return entry.suspicion.confirm(row.accuser or accuser)
 
     def note_disk(self, row: Member) -> None:
-        """What the member itself says of its disk; it is newer than what others told."""
+        """Record a member's own disk report, which is newer than any gossip."""
         entry = self._entries.get(row.id)
         if entry and row.precedence == entry.row.precedence:
             entry.row = entry.row._replace(
@@ -261,7 +263,7 @@ class MemberTable:
             )
 
     def expire(self, now: float) -> list[MemberChange]:
-        """Suspects whose time is over die; members that left long ago are forgotten."""
+        """Declare timed-out suspects dead, and drop members that left long ago."""
         changes = []
         for id in sorted(self._suspects):
             entry = self._entries[id]
@@ -277,7 +279,7 @@ class MemberTable:
         return changes
 
     def delay(self, by_s: float) -> None:
-        """Give every suspect more time."""
+        """Extend every suspicion timer."""
         for id in self._suspects:
             suspicion = self._entries[id].suspicion
             if suspicion:

@@ -1,8 +1,8 @@
-"""Members that others told of and that this node has not met: each is to be met before it counts for anything.
+"""Tracks members that are known only from gossip, until this node has contacted them.
 
-A row is only words: who is a member can make up as many as it likes. So what one member says of another that is
-unknown here puts nobody into the table, where placement, pushes and probes would reckon with it. It goes on this list,
-which is bounded, and the driver tries to reach whoever is named: by TLS, which proves the id.
+Any member can invent rows. So gossip about an unknown member does not add it to the table, where placement, replication
+and probing would use it. It goes on this bounded list instead, and the driver tries to reach it over TLS, which proves
+its id.
 """
 
 from __future__ import annotations
@@ -12,40 +12,40 @@ from typing import NamedTuple
 from p2pfs.core.swim.member import Member
 
 UNMET_S = 600.0
-"""For how long somebody who could not be reached is remembered: who lives is told of again long before."""
+"""How long an unreachable member is remembered. A live one is gossiped again much sooner."""
 
 
 class UnconfirmedMember(NamedTuple):
-    """A row, and who told it."""
+    """A gossiped row and the id of the member that sent it."""
 
     row: Member
     teller: str
 
 
 class UnconfirmedMembers:
-    """At most `most` members, the first who were told of first."""
+    """A FIFO queue of at most `most` members to contact."""
 
     def __init__(self, most: int) -> None:
         self._most = most
         self._waiting: dict[str, UnconfirmedMember] = {}
         self._being_met: dict[str, UnconfirmedMember] = {}
-        self._unmet: dict[str, tuple[UnconfirmedMember, float]] = {}  # with the time of the last attempt; the oldest first
+        self._unmet: dict[str, tuple[UnconfirmedMember, float]] = {}  # With the time of the last attempt, oldest first.
 
     def __len__(self) -> int:
         return len(self._waiting) + len(self._being_met)
 
     def note(self, row: Member, teller: str) -> None:
-        """Somebody tells of a member."""
+        """Record gossip about a member."""
         if row.id in self._being_met:
             return
         known = self._waiting.get(row.id)
         if known is None and len(self) >= self._most:
-            return  # who lives is told of again, and again
+            return  # A live member will be gossiped again.
         if known is None or row.precedence > known.row.precedence:
             self._waiting[row.id] = UnconfirmedMember(row, teller)
 
     def next(self) -> Member | None:
-        """Whom to meet now; follow with `drop` or `missed`."""
+        """Return the next member to contact. Follow with `drop` or `missed`."""
         if not self._waiting:
             return None
         id = next(iter(self._waiting))
@@ -53,17 +53,17 @@ class UnconfirmedMembers:
         return self._being_met[id].row
 
     def told(self, id: str) -> UnconfirmedMember | None:
-        """What is known of a member that is being met."""
+        """Return the gossip about a member that is being contacted."""
         return self._being_met.get(id)
 
     def drop(self, id: str) -> None:
-        """It is in the table, or will never be."""
+        """Remove a member that is now in the table or never will be."""
         self._waiting.pop(id, None)
         self._being_met.pop(id, None)
         self._unmet.pop(id, None)
 
     def missed(self, now: float, id: str) -> None:
-        """It could not be reached; it waits to be told of again."""
+        """Record a failed contact. The member is retried when it is gossiped again."""
         told = self._being_met.pop(id, None)
         if told is not None:
             self._unmet.pop(id, None)
@@ -72,7 +72,7 @@ class UnconfirmedMembers:
                 del self._unmet[next(iter(self._unmet))]
 
     def unmet(self, now: float) -> list[UnconfirmedMember]:
-        """Who was told of lately, and is not met: they may exist."""
+        """Return the recently gossiped members that are still unconfirmed but may exist."""
         while self._unmet and now - self._unmet[next(iter(self._unmet))][1] > UNMET_S:
             del self._unmet[next(iter(self._unmet))]
         return [*self._waiting.values(), *self._being_met.values(), *(told for told, _ in self._unmet.values())]
