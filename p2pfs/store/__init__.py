@@ -1,1 +1,1 @@
-"""Blocking disk code, run in native threads. Knows no sockets."""
+"""On-disk storage of blocks and metadata. This code blocks, runs in native threads and does no network I/O."""

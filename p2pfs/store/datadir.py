@@ -1,4 +1,4 @@
-"""Files and folders of a data directory: durable writes, the lock, the format version."""
+"""Manages the data directory: durable writes, the process lock and the format version."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from pathlib import Path
 from p2pfs import errors
 
 FORMAT = 2
-"""The latest version of the layout of a data directory; a change that an older node could not read raises it."""
+"""The latest layout version of a data directory. Increment it for any change that an older node could not read."""
 PLAIN = 1
-"""Of one without a ledger: what is in buckets an older node would take for unwanted, and collect."""
+"""The format without a ledger. A ledger needs FORMAT: an older node would garbage-collect the contents of buckets."""
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"
 TEMP_ENDING = ".temp"
-"""Of a small file on its way in, beside the one that it is to replace."""
+"""The suffix of a small file that is being written next to the file it will replace."""
 
 _NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
@@ -27,11 +27,11 @@ _FULL_SYNC = {
     0xEF53: "ext4", 0x58465342: "xfs", 0x9123683E: "btrfs", 0xF2F52010: "f2fs", 0x2FC12FC1: "zfs",
     0xCA451A4E: "bcachefs", 0x794C7630: "overlay", 0x01021994: "tmpfs",
 }
-"""By `f_type` of statfs(2). Overlay passes each sync on to its upper layer."""
+"""File systems with a working syncfs, by `f_type` of statfs(2). Overlay forwards each sync to its upper layer."""
 
 
 def disk_error(what: str, error: OSError) -> errors.P2pfsError:
-    """The error of ours for one of the operating system; `what` was attempted ("cannot write /a/b")."""
+    """Convert an OSError to a p2pfs error. `what` describes the failed operation ("cannot write /a/b")."""
     text = f"{what}: {error.strerror or error}"
     if error.errno in _NO_ROOM:
         return errors.NoSpace(f"{text}; make room, or look at the disk and the kernel's log")
@@ -41,13 +41,13 @@ def disk_error(what: str, error: OSError) -> errors.P2pfsError:
 
 
 def make_folder(path: str) -> None:
-    """Make a folder for this user alone, unless it is there. Raises OSError."""
+    """Create a directory with mode 0700 unless it exists. Raises OSError."""
     with contextlib.suppress(FileExistsError):
         os.mkdir(path, 0o700)
 
 
 def sync_folder(path: str) -> None:
-    """Make the names in a folder durable. Raises OSError."""
+    """Make the entries of a directory durable. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(fd)
@@ -65,20 +65,20 @@ def sync_file(path: str) -> None:
 
 
 def has_full_sync(path: str) -> bool:
-    """Are `sync_file_system` and `sync_folder` known to reach the disk there? Raises OSError.
+    """Return whether `sync_file_system` and `sync_folder` are known to reach the disk at `path`. Raises OSError.
 
-    On FUSE syncfs succeeds and does nothing, and with mergerfs so does the fsync of a folder. What is left is to sync
-    each file after it got its name: the journal of the file system below then commits the name, too.
+    On FUSE, syncfs succeeds without doing anything, and on mergerfs so does fsync of a directory. The fallback is to
+    sync each file after its rename, which makes the underlying file system's journal commit the name too.
     """
-    found = (ctypes.c_ulong * 32)()  # more than a struct statfs, which begins with f_type
+    found = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
     if ctypes.CDLL(None, use_errno=True).statfs(os.fsencode(path), found):
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
     return found[0] & 0xFFFFFFFF in _FULL_SYNC
 
 
 def sync_file_system(path: str) -> None:
-    """Make durable all that was written to the file system of a folder, if it `has_full_sync`. Raises OSError."""
-    libc = ctypes.CDLL(None, use_errno=True)  # `os.sync` waits for every disk of the machine, and tells no error
+    """Make all writes to the file system at `path` durable, provided that it `has_full_sync`. Raises OSError."""
+    libc = ctypes.CDLL(None, use_errno=True)  # `os.sync` waits for every disk of the machine and reports no errors
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         if libc.syncfs(fd):
@@ -88,7 +88,7 @@ def sync_file_system(path: str) -> None:
 
 
 def write_all(fd: int, data: memoryview | bytes) -> None:
-    """Write all of it at the descriptor's position. Raises OSError."""
+    """Write all of `data` at the descriptor's position. Raises OSError."""
     view = memoryview(data)
     done = os.write(fd, view)
     while done < len(view):
@@ -96,10 +96,10 @@ def write_all(fd: int, data: memoryview | bytes) -> None:
 
 
 def write_atomically(path: str | os.PathLike[str], data: bytes, mode: int = 0o600) -> None:
-    """Replace a file's content, durably: after a crash it is the old or the new one, never a mixture.
+    """Replace a file durably. After a crash it has either the old or the new content, never a mixture.
 
-    One writer at a time for each path; what a crash left is overwritten by the next. Raises NoSpace, Busy,
-    Refused.
+    Each path allows one writer at a time. A temporary file left by a crash is overwritten by the next write. Raises
+    NoSpace, Busy, Refused.
     """
     path = os.fspath(path)
     temp = f"{path}{TEMP_ENDING}"
@@ -131,7 +131,7 @@ def _write_format(path: str, version: int) -> None:
 
 
 def raise_format(path: str) -> None:
-    """From now on the data directory is of the latest format. Durable. Raises NoSpace, also when its disk is gone."""
+    """Durably upgrade the data directory to the latest format. Raises NoSpace, also if its disk is gone."""
     found = _read_format(path)
     if found is None:  # an empty mount point must not become a data directory
         raise errors.NoSpace(f"{path} holds no data: is its disk mounted?")
@@ -142,8 +142,8 @@ def raise_format(path: str) -> None:
 def prepare_data_dir(path: str | os.PathLike[str]) -> None:
     """Create the data directory (mode 0700) or check an existing one.
 
-    Raises ConfigError when it cannot be made or written to, Unready when its disk fails, Refused when it is of a newer
-    or unknown format.
+    Raises ConfigError if it cannot be created or written to, Unready if its disk fails, and Refused if its format is
+    newer or unknown.
     """
     path = os.fspath(path)
     try:
@@ -162,8 +162,7 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
                 f"{path} was written by a newer p2pfs (format {found}, this one reads up to {FORMAT}); "
                 "start that version, or use another data_dir"
             )
-        # Whether root may write is not in the mode bits: a read-only mount or an image shows only in the
-        # attempt.
+        # Mode bits do not show whether root can write: a read-only mount or image is only detected by trying.
         probe = os.path.join(path, LOCK_FILE)
         os.close(os.open(probe, os.O_WRONLY | os.O_CREAT, 0o600))
     except OSError as error:
@@ -179,19 +178,19 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
 
 
 def is_data_dir(path: str | os.PathLike[str]) -> bool:
-    """Was it prepared before? Looks only."""
+    """Return whether `path` has been prepared as a data directory. Changes nothing."""
     return os.path.exists(os.path.join(path, FORMAT_FILE))
 
 
 def _sync_way(path: str) -> None:
-    """Before anything is kept in a folder that may be new: make it, and those above it, durable. Raises OSError."""
+    """Sync all ancestors of a possibly new directory, so that it is durable before it holds data. Raises OSError."""
     for folder in Path(os.path.realpath(path)).parents:
         try:
             sync_folder(str(folder))
         except OSError as error:
             if error.errno in (errno.EIO, errno.ENOSPC, errno.EDQUOT):
                 raise
-            # One that this user may not read, or of a file system that cannot sync folders, is none that was made here.
+            # An ancestor that is unreadable, or on a file system that cannot sync directories, was not created by us.
 
 
 def _read_format(path: str) -> int | None:
@@ -207,20 +206,20 @@ def _read_format(path: str) -> int | None:
 
 
 class DataDirLock:
-    """The exclusive use of a data directory; it ends with `close`, or with the process."""
+    """An exclusive lock on a data directory, held until `close` or the end of the process."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
 
     def close(self) -> None:
-        """Let others use the directory."""
+        """Release the lock."""
         os.close(self._fd)
 
 
 def lock_data_dir(path: str | os.PathLike[str]) -> DataDirLock:
-    """Take the exclusive use of a prepared data directory; small files that a crash left half-written go.
+    """Lock a prepared data directory and delete the temporary files that a crash left at its top level.
 
-    Raises Refused when another process has it.
+    Raises Refused if another process holds the lock.
     """
     path = os.fspath(path)
     try:

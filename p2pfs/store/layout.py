@@ -1,13 +1,13 @@
-"""Where things lie in a data directory: names and paths only, nothing is opened here.
+"""Defines the names and paths of blocks in a data directory. This module does no I/O.
 
-    blocks/3fa/3fa9...              a block by the hex digest of its sha2-256, as `sha256sum` prints it
-    blocks/3fa/3fa9....blake3       a block that is named by another hash: blake3, sha2-512
-    temp/3/17                       a block on its way in; emptied at each start
-    recent/1                        small blocks of the last moments (`recent.py`)
-    quarantine/3fa9....1750000000   a bad copy, with the Unix time of its discovery
+    blocks/3fa/3fa9...              a block, named by its hex sha2-256 digest as `sha256sum` prints it
+    blocks/3fa/3fa9....blake3       a block named by another hash: blake3 or sha2-512
+    temp/3/17                       a block being written; deleted at each start
+    recent/1                        the write-ahead log for small blocks (`blocks/wal.py`)
+    quarantine/3fa9....1750000000   a corrupt replica, with the Unix time of its discovery
 
-`temp` has a folder for each first digit: file systems that place a file by its folder (XFS) then spread the
-blocks over their allocation groups, and a start that has to clear it looks at 16 folders, not at every block.
+`temp` has one subdirectory for each first digit. File systems that place a file by its directory (XFS) then spread the
+blocks over their allocation groups, and cleanup at startup scans 16 directories instead of every block.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _PREFIXES = {suffix: prefix for prefix, suffix in _SUFFIXES.items()}
 
 
 def block_name(block: Multihash) -> str:
-    """The file name of a block. Raises BadCid for a hash that no block is stored by."""
+    """Return the file name of a block. Raises BadCid for an unsupported hash."""
     suffix = _SUFFIXES.get(block[:2])
     if suffix is None or len(block) != 2 + block[1]:
         raise errors.BadCid(f"multihash {block[:36].hex()}: only sha2-256, blake3 and sha2-512 name a block")
@@ -37,12 +37,12 @@ def block_name(block: Multihash) -> str:
 
 
 def parse_name(name: str) -> Multihash | None:
-    """The block that a file of this name would be; None for a foreign file."""
+    """Return the multihash that a block's file name encodes, or None for an unrelated file."""
     digits, dot, rest = name.partition(".")
     prefix = _PREFIXES.get(dot + rest)
     try:
         digest = bytes.fromhex(digits)
     except ValueError:
         return None
-    # Not every text that `fromhex` reads is how we write it: it takes capitals and spaces.
+    # `fromhex` also accepts uppercase digits and spaces, which we never write.
     return prefix + digest if prefix and digest.hex() == digits and len(digest) == prefix[1] else None

@@ -1,12 +1,13 @@
-"""The clock that ages of blocks are told by: no step of the machine's clock while a node runs makes a block old.
+"""Provides the clock for block ages, so that no step of the system clock on a running node makes a block look old.
 
-Two clocks run: the *wall*, which may be set, and a *steady* one that goes on from the wall as it was at the start, also
-while the machine sleeps. A block is stamped with the later of the two, and its age is judged by the earlier one: so
-never more than what has passed on the steady clock since the stamp, whatever was done to the wall before, between and
-after. Stamps from before the start were made by another steady clock; there only the wall counts.
+There are two clocks: the wall clock, which can be set, and a steady clock, which starts from the wall time at process
+start and keeps running during suspend. A block is stamped with the later of the two, and its age is measured with the
+earlier. The age therefore never exceeds the steady time elapsed since the stamp, however the wall clock was changed.
+Stamps from before the process started came from another steady clock, so only the wall clock applies to them.
 
-A node that starts with its wall behind would make old stamps, so none is earlier than the cluster's confirmed time.
-One whose wall is ahead would keep garbage for as long, so none is much later than a time that other members confirm.
+A node that starts with a slow wall clock would write old stamps, so no stamp is earlier than the confirmed cluster
+time. A node with a fast one would retain garbage for longer, so no stamp is much later than a time that other members
+confirm.
 """
 
 from __future__ import annotations
@@ -19,15 +20,15 @@ def _since_boot_ns() -> int:
 
 
 _BOOT_NS = time.time_ns() - _since_boot_ns()
-"""When the machine was started, by the wall as it was when this process was."""
+"""The machine's boot time, according to the wall clock at process start."""
 _MAX_LEAD_NS = 60 * 10**9
 _earliest_boot_ns = 0
-"""The same by the confirmed time."""
+"""The machine's boot time, according to the confirmed cluster time."""
 _latest_boot_ns: int | None = None
 
 
 def follow(confirmed_ns: int | None, is_alone: bool = False) -> None:
-    """The cluster confirms that it is this late now; None: it confirms no time any more."""
+    """Bound future stamps by the current confirmed cluster time. None means that no time is confirmed any more."""
     global _earliest_boot_ns, _latest_boot_ns
     _latest_boot_ns = None
     if confirmed_ns is not None:
@@ -40,11 +41,11 @@ def _clocks_ns() -> tuple[int, int]:
 
 
 def stamp_ns() -> int:
-    """The time to write down now, in nanoseconds since 1970."""
+    """Return the timestamp to record now, in nanoseconds since 1970."""
     stamp, latest_boot_ns = max(*_clocks_ns(), _earliest_boot_ns + _since_boot_ns()), _latest_boot_ns
     return stamp if latest_boot_ns is None else min(stamp, latest_boot_ns + _since_boot_ns())
 
 
 def now_ns() -> int:
-    """The time to take stamps from, to know how old they are at least."""
+    """Return the time from which to subtract a stamp to get a lower bound of its age."""
     return min(_clocks_ns())

@@ -1,10 +1,10 @@
-"""The block store contract: what every implementation promises, and one suite (tests/contract) checks.
+"""Defines the block store interface, which the suite in tests/contract checks for every implementation.
 
-A store keeps blocks: immutable bytes of at most 2 MiB, each under the multihash of its content. The codec and
-the version of the CID that led here do not matter: the same bytes are one block.
+A store holds blocks: immutable byte strings of at most 2 MiB, each keyed by the multihash of its content. The CID's
+codec and version do not matter: identical bytes are one block.
 
-Calls block, and come from many native threads at once. Each is all that has to be done for one block, so that
-a caller spends one thread job on it. Buffers belong to the caller and are not kept after the call.
+Calls block and come from many native threads at once. Each call does all the work for one block, so that it costs the
+caller one thread job. Buffers belong to the caller and are not retained after the call.
 """
 
 from __future__ import annotations
@@ -19,146 +19,147 @@ from p2pfs.store.blocks.reflink import Clone
 
 
 class Usage(NamedTuple):
-    """What a store holds; quarantined blocks are not in it."""
+    """The number and total size of the blocks in a store, excluding quarantined ones."""
 
     blocks: int
     bytes: int
     is_exact: bool
-    """False after an unclean stop until `recount` ends: the figures are then those of the last clean one."""
+    """False from an unclean shutdown until `recount` ends. The figures are then from the last clean shutdown."""
 
 
 class Seen(NamedTuple):
-    """A block that is here."""
+    """The size and age token of a stored block."""
 
     size: int
     token: int
-    """Nanoseconds since 1970 by the clock of `store.blocks.age_clock`, of when it was put or renewed last. What `put` returns and
-    `discard` takes: as long as a block has this token, nobody renewed it."""
+    """When the block was last put or renewed, in nanoseconds since 1970 by `age_clock`. `put` returns this token and
+    `discard` takes it: while it is unchanged, the block has not been renewed.
+    """
 
 
 Outcome = int | errors.P2pfsError | None
-"""What `put` would return or raise."""
+"""The value that `put` would return, or the error that it would raise."""
 
 
 class BlockStore(Protocol):
-    """Blocks by multihash. A method raises what its text names; NoSpace, Busy, Refused if the disk fails.
+    """Stores blocks by multihash. Methods raise the errors they list, and NoSpace, Busy or Refused on disk failure.
 
-    There is no `open`: a block can only be verified as a whole, so a file handle would hand out unchecked bytes.
+    There is no `open`: a block can only be verified as a whole, so a file handle would expose unverified bytes.
     """
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
-        """Whether the block is here, durably. Its bytes are not looked at.
+        """Return whether the block is durably stored, without reading its content.
 
-        With `renew` a True also makes it as young as one put now, so that neither collection nor `discard`
-        removes it under a store that counts on it. False may also mean "about to be, or just not any more":
-        then `put` it, which is cheap if it is here after all.
+        With `renew`, a True result also resets the block's age, so that neither garbage collection nor `discard`
+        removes it while an upload depends on it. False may also mean that the block is being written or removed. In
+        that case `put` it, which is cheap if it exists after all.
         """
 
     def seen(self, block: Multihash) -> Seen | None:
-        """Length and age token of a block that is here, durably; None as `has` says False. Does not renew it."""
+        """Return the size and age token of a block without renewing it, or None if `has` would return False."""
 
     def size(self, block: Multihash) -> int:
-        """The length of the block in bytes. Raises NotFound."""
+        """Return the length of the block in bytes. Raises NotFound."""
 
     def read(self, block: Multihash, into: memoryview) -> int:
-        """Read the block into the front of a buffer of at least 2 MiB; return its length.
+        """Read and verify the block into the start of a buffer of at least 2 MiB, and return its length.
 
-        What this returns was hashed after it was read. A copy that does not match its name, or cannot be
-        read, is moved to quarantine before Corrupt is raised: it is never served, and `has` is False from
-        then on. Where the disk refuses to move it, Corrupt has `is_in_place`, and what the others say of the
-        block is not to be relied on. Raises NotFound, Corrupt. The buffer's content is undefined after an error.
+        A replica that does not match its hash or cannot be read is quarantined before Corrupt is raised. It is never
+        served, and `has` returns False from then on. If the file cannot be moved, the error has `is_in_place` set, and
+        other methods are unreliable for this block. Raises NotFound, Corrupt. The buffer's content is undefined after
+        an error.
         """
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
-        """As `read`, for who hashes what he gets, and doubts it then by `read`: these may be other bytes."""
+        """Like `read`, but may return wrong bytes. The receiver must verify them and use `read` on a mismatch."""
 
     def lend(self, block: Multihash, fd: int, offset: int, scratch: memoryview | None = None) -> bool:
-        """Have the block at that place of an open file, where both can share it; false: write it there.
+        """Reflink the block into an open file at `offset`. If this returns False, the caller must write the bytes.
 
-        With a `scratch` of the block's length it is verified first, and whatever is wrong gives false. Without one it
-        is for who has just read it.
+        With a `scratch` buffer of the block's length, the block is verified first and any problem gives False. Omit
+        `scratch` only if the block has just been read.
         """
 
     def part_of(self, fd: int, offset: int, size: int) -> Clone | None:
-        """A part of an open file as a file of the store's, where both can share it: for `put`, which needs not write it
-        then. Who asked has to `drop` it in the end. None: there it is read and written as any other."""
+        """Reflink a range of an open file into a new file of the store, so that `put` need not write the bytes.
+
+        The caller must `drop` the clone. Returns None if reflinking is not possible; copy the range in that case.
+        """
 
     def put(
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
-        """Keep a block. When this returns, the block survives the loss of power.
+        """Store a block. Once this returns, the block survives a power loss.
 
-        Returns the age token of a block that is new here (never 0; see `discard`), None when it was here
-        already: its age is then renewed as by `has`, and a copy of the wrong length goes to quarantine and
-        counts as absent. Several threads may put the same block: one writes, the others wait for it, and all
-        may rely on it.
+        Returns the age token of a new block (never 0; see `discard`), or None if it already existed, in which case it
+        is renewed as by `has`. An existing replica of the wrong length is quarantined and counts as absent. If several
+        threads put the same block, one writes it, the others wait, and all may rely on it.
 
-        `clone`, from `part_of`, is where `data` was read from. `is_verified` is for a caller that computed `block`
-        from this very buffer in the same job; anybody else leaves it, and the store hashes. Nothing is left behind by a
-        failure. Raises TooBig over 2 MiB, Corrupt when `data` does not have that hash, NoSpace when a limit or the disk
-        leaves no room or refuses writes.
+        `clone`, from `part_of`, is the file that `data` was read from. Set `is_verified` only if `block` was computed
+        from this same buffer in the same job; otherwise the store hashes the data. A failure leaves nothing behind.
+        Raises TooBig above 2 MiB, Corrupt if `data` does not match the hash, and NoSpace if a limit is reached or the
+        disk is full or rejects writes.
         """
 
     def put_many(self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False) -> list[Outcome]:
-        """`put` for several small blocks, which wait for the disk together; what became of each.
+        """Put several small blocks with shared disk syncs, and return the outcome for each.
 
-        One that fails does not keep the others from being durable when this returns. One that comes twice is new once.
+        If one fails, the others are still durable on return. A block that is listed twice is reported as new once.
         """
 
     def discard(self, block: Multihash, token: int) -> bool:
-        """Take back a block whose `put` returned `token`, or of which `seen` told it, unless it was renewed since.
+        """Remove a block unless it was renewed since `put` or `seen` returned `token`. Return True if it was removed.
 
-        True when it went. Where a file system keeps whole seconds only, a renewal within the same second would not
-        show: there the token of a `put` takes nothing back, and that of `seen` does if the block was then at least
-        2 s old.
+        On a file system with whole-second timestamps, a renewal in the same second would be invisible. There a token
+        from `put` never removes the block, and one from `seen` does only if the block was then at least 2 s old.
         """
 
     def delete(self, block: Multihash) -> bool:
-        """Remove a block; True when there was one. Works on a full disk; a loss of power may undo it."""
+        """Remove a block and return True if it existed. Works on a full disk. A power loss may undo the removal."""
 
     def iterate(self, shard: int) -> Iterator[Multihash]:
-        """The blocks of one shard (0 to 4095) in ascending order of digest.
+        """Yield the blocks of one shard (0 to 4095) in ascending digest order.
 
-        Files that are no blocks are skipped. A block that is put or removed meanwhile may be in it or not.
+        Unrelated files are skipped. A block that is put or removed concurrently may or may not be included.
         """
 
     @property
     def needs_count(self) -> bool:
-        """A `put` has to count all that is here before it knows whether there is room, and all others wait for it."""
+        """Whether the next `put` must count all blocks to check the size limit, while other puts wait for it."""
 
     def usage(self) -> Usage:
-        """How many blocks and bytes are here. Does not touch the disk."""
+        """Return the number and total size of the stored blocks, without disk I/O."""
 
     def recount(self) -> Usage:
-        """Count what is here from the beginning, beside puts and removals, and make `usage` exact.
+        """Count all blocks from scratch, concurrently with puts and removals, and make `usage` exact.
 
         Raises Interrupted after `stop_counting`.
         """
 
     def stop_counting(self) -> None:
-        """End a `recount` in another thread soon, and with it whatever waits for it: `close` is to follow."""
+        """Interrupt a `recount` in another thread, and any call that waits for it, in preparation for `close`."""
 
     def free_bytes(self) -> int:
-        """How much more the limits and the disk leave room for."""
+        """Return how many more bytes the limits and the disk allow."""
 
     def fault(self) -> str:
-        """Why the disk takes nothing, in some words; empty when it does, or lacks only room. May write something.
+        """Return a short reason why the disk is unwritable, or "" if it is writable or merely full.
 
-        Raises Unready when it is another one than at the start.
+        May write a probe file. Raises Unready if the disk was replaced since the start.
         """
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
-        """Other limits from now on, in bytes; None is no `max_size`. What is stored stays, even over them."""
+        """Change the limits, in bytes. A `max_size` of None is unlimited. Stored blocks stay even above the limits."""
 
     def quarantined(self) -> int:
-        """How many bad copies wait in quarantine."""
+        """Return the number of corrupt replicas in quarantine."""
 
     def close(self) -> None:
-        """End the use of the store; no other call may run or follow."""
+        """Close the store. No other call may be in progress or follow."""
 
 
 def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
-    """What `put` checks of its arguments. Raises TooBig, Corrupt."""
+    """Validate the arguments of `put`. Raises TooBig, Corrupt."""
     if len(data) > MAX_BLOCK:
         raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
     if not is_verified and not matches(block, data):
@@ -166,6 +167,6 @@ def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
 
 
 def check_buffer(into: memoryview) -> None:
-    """What `read` checks of its arguments."""
+    """Raise ValueError if a buffer for `read` cannot hold the largest block."""
     if len(into) < MAX_BLOCK:
         raise ValueError(f"the buffer has {len(into)} bytes; a block may need {MAX_BLOCK}")

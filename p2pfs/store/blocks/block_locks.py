@@ -1,4 +1,4 @@
-"""Who changes which block: one thread at a time for each, and how to notice changes without waiting."""
+"""Serializes changes to each block, and lets readers detect concurrent changes without locking."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from p2pfs.core.placement import SHARDS
 
 
 class BlockLocks:
-    """Thread-safe through operations on dicts and lists that the interpreter makes atomic; no lock is shared.
+    """Per-block locks. There is no global lock: thread safety relies on atomic dict and list operations.
 
-    Looking is optimistic, as with a sequence lock: take a `mark`, look, and believe what was seen only if the
-    mark still holds.
+    Reads are optimistic, as with a sequence lock: take a `mark`, read, and trust the result only if the mark is
+    unchanged.
     """
 
     def __init__(self) -> None:
@@ -23,17 +23,17 @@ class BlockLocks:
 
     @contextlib.contextmanager
     def of(self, block: Multihash) -> Iterator[int]:
-        """Be the only thread that changes this block; yields its shard."""
+        """Lock one block and yield its shard."""
         with self.of_all([block]):
             yield shard_of(block)
 
     @contextlib.contextmanager
     def of_all(self, blocks: Iterable[Multihash]) -> Iterator[None]:
-        """Be the only thread that changes any of these blocks."""
+        """Lock all of these blocks."""
         mine, taken = threading.Lock(), []
         with mine:
             try:
-                # In order: two threads that want the same blocks never wait for each other in a circle.
+                # Locking in sorted order prevents deadlocks.
                 for block in sorted(set(blocks)):
                     while (other := self._in_work.setdefault(block, mine)) is not mine:
                         with other:  # held until the other change is complete
@@ -47,20 +47,20 @@ class BlockLocks:
                     del self._in_work[block]
 
     def mark(self, shard: int) -> object:
-        """Stands for the state of a shard until the next beginning or end of a change in it."""
+        """Return a token that is replaced whenever a change in the shard begins or ends."""
         return self._marks[shard]
 
     def is_changing(self, block: Multihash) -> bool:
-        """A thread changes this block right now."""
+        """Return whether a thread holds the block's lock."""
         return block in self._in_work
 
     def settle(self, shard: int) -> None:
-        """Wait until the changes that are under way in the shard are complete."""
+        """Wait for the changes in progress in the shard to complete."""
         for block, lock in list(self._in_work.items()):
             if shard_of(block) == shard:
                 with lock:
                     pass
 
     def is_quiet_since(self, mark: object, shard: int) -> bool:
-        """No change in the shard is under way, or was since the mark was taken."""
+        """Return whether no change in the shard is in progress or has happened since `mark` was taken."""
         return self._marks[shard] is mark and all(shard_of(block) != shard for block in list(self._in_work))

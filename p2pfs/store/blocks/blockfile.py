@@ -1,4 +1,4 @@
-"""The file of one block: the system calls, and their order. Functions raise OSError, nothing of ours."""
+"""Reads and durably writes block files with system calls in the right order. Functions raise only OSError."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ _SECOND_NS = 1_000_000_000
 _ROUNDED_NS = 2 * _SECOND_NS
 
 SHARE = 32
-"""One call may have one in so many of the files open that this process may: some eight threads call at once."""
+"""One call may use 1/SHARE of the process's open-file limit, since about eight threads call concurrently."""
 
 ABSENT = (FileNotFoundError, NotADirectoryError)
-"""There is nothing of that name."""
+"""The errors which mean that a path does not exist."""
 
 
 def look(path: str) -> os.stat_result | None:
-    """What is at the path; None for nothing."""
+    """Stat a path, or return None if it does not exist."""
     try:
         return os.stat(path)
     except ABSENT:
@@ -35,25 +35,25 @@ def look(path: str) -> os.stat_result | None:
 
 
 def renew(path: str) -> int:
-    """Make the file as young as can be; its time of change in nanoseconds, before the file system rounds it."""
-    # Not "now" as the kernel has it: its clock ticks in milliseconds, and `discard` must see a renewal.
+    """Reset the file's age and return its new mtime in nanoseconds, before any rounding by the file system."""
+    # The kernel's own "now" ticks in milliseconds, which is too coarse: `discard` must see every renewal.
     now = stamp_ns()
     os.utime(path, ns=(now, now))
     return now
 
 
 def token(changed_ns: int) -> int:
-    """The age token of a file of this time of change, read now. Equal to it, or one that no file ever has.
+    """Return the age token for an mtime that was just read: the mtime itself, or a value that no file ever has.
 
-    A file system that keeps whole seconds (FAT: even ones) gives a renewal in the same second the same time. So only
-    what is older than that when it is looked at gets a token that can match.
+    On a file system with whole-second timestamps (two seconds on FAT), a renewal within the same tick leaves the mtime
+    unchanged. So only a file that is already older than that gets a token that can match.
     """
     is_rounded = changed_ns % _SECOND_NS == 0
     return changed_ns + 1 if is_rounded and time.time_ns() - changed_ns < _ROUNDED_NS else changed_ns
 
 
 def read(fd: int, into: memoryview, length: int = 0) -> int | None:
-    """The whole file into the buffer, which has `length` bytes of it; its length, None when it does not fit."""
+    """Read the rest of a file into a buffer that has its first `length` bytes. Return its size, or None if too big."""
     while count := os.readv(fd, [into[length:]]) if length < len(into) else len(os.read(fd, 1)):
         length += count
         if length > len(into):
@@ -62,18 +62,18 @@ def read(fd: int, into: memoryview, length: int = 0) -> int | None:
 
 
 class NewFile:
-    """A read-only file on its way to its name; each step may raise OSError (see `write_files`)."""
+    """A read-only block file that is being written. Each step may raise OSError (see `write_files`)."""
 
     def __init__(
         self, path: str, temp: str, data: memoryview, clone: Clone | None = None, is_direct: bool = False
     ) -> None:
-        """`clone` has these bytes already. `is_direct`: a large one stays out of the page cache."""
+        """`clone` already contains `data`. With `is_direct`, a large file bypasses the page cache."""
         self.path = path
         self.folder = path.rpartition("/")[0]
         self.size = len(data)
         self.error: OSError | None = None
         self.token = 0
-        """Its age token, once it is finished."""
+        """The age token, set by `finish`."""
         self._where = temp
         self._data = data
         self._clone = clone
@@ -81,7 +81,7 @@ class NewFile:
         self._fd = -1
 
     def write(self) -> None:
-        """Its bytes, under the temporary name."""
+        """Write the data under the temporary name."""
         if self._clone is None:
             self._fd = os.open(self._where, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
             done = direct_io.write(self._fd, self._data) if self._is_direct else 0
@@ -93,36 +93,36 @@ class NewFile:
         os.utime(self._fd, ns=(now, now))
 
     def hurry(self) -> None:
-        """Have the kernel begin to write it: what the journal has to know of it is then part of the next commit."""
-        with contextlib.suppress(OSError):  # an advice
+        """Start writeback, so that the file's metadata becomes part of the next journal commit."""
+        with contextlib.suppress(OSError):  # only a hint
             os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def sync(self) -> None:
-        """Wait until its bytes are on the disk."""
+        """Wait until the data is on disk, then `finish`."""
         os.fdatasync(self._fd)
         self.finish()
 
     def finish(self) -> None:
-        """Nothing more is written."""
+        """Record the age token and close the file."""
         self.token = token(os.fstat(self._fd).st_mtime_ns)
         self._close()
 
     def rename(self, shards: ShardFolders) -> None:
-        """Its final name, which is not durable yet."""
+        """Move the file to its final name, which is not yet durable."""
         try:
             os.rename(self._where, self.path)
-        except FileNotFoundError:  # somebody has removed the folder
+        except FileNotFoundError:  # the shard directory was removed
             shards.make(self.folder)
             os.rename(self._where, self.path)
         self._where = self.path
 
     def fail(self, error: OSError) -> None:
-        """It could not be made."""
+        """Record the error and remove the file."""
         self.error = error
         self.undo()
 
     def undo(self) -> None:
-        """Leave nothing of it."""
+        """Close and remove the file, ignoring errors."""
         with contextlib.suppress(OSError):
             self._close()
         with contextlib.suppress(OSError):
@@ -135,13 +135,13 @@ class NewFile:
 
 
 def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool = False) -> None:
-    """Make files durable, or set the `error` of those that could not be made; nothing is left of these.
+    """Write files durably. A file that fails has its `error` set and is removed.
 
-    `is_durable`: their bytes are so already, elsewhere, and nobody has to wait for the disk.
+    `is_durable` means that the data is already durable elsewhere, so no sync is needed.
 
-    Each step is taken by all of them before the next: the commit of the file system's journal that the first one waits
-    for carries what the others need, and a folder that got several names is synced once. Where few files may be open,
-    it is some of them after the other, so that there is enough for other threads and for connections.
+    All files complete each step before the next begins. The journal commit that the first file waits for then covers
+    the others, and each directory is synced once. Under a low open-file limit the files are written in batches, to
+    leave descriptors for other threads and for connections.
     """
     at_once = max(1, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // SHARE)
     try:
@@ -172,7 +172,7 @@ def _write_together(files: Sequence[NewFile], shards: ShardFolders, is_durable: 
             folders.setdefault(file.folder, []).append(file)
     for folder, named in folders.items():
         _sync_names(sync_folder, folder, named)
-    # After them: where the file system has a journal, their commit carries new folders, too.
+    # This comes last: on a journaling file system, the commits above already cover new directories.
     _sync_names(shards.sync, folders, files)
 
 

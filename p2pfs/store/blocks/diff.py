@@ -1,7 +1,7 @@
-"""Catalog against disk, for one part of the digest space: a job for a native thread.
+"""Compares the blocks on disk with the live set, for one range of digests. Runs in a native thread.
 
-What is to be done about each block is `core/repair/audit.py`'s to decide; here the disk is looked at, and the decisions are
-gathered. Nothing is changed.
+`core/repair/audit.py` decides what to do about each block. This module inspects the disk and collects those decisions.
+It changes nothing.
 """
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ from p2pfs.store.blocks.base import BlockStore, Seen
 
 
 class Alike(NamedTuple):
-    """Wanted blocks of one shard for which the same is to be done: they differ in name and size only."""
+    """Live blocks of one shard that need the same action. They differ only in hash and size."""
 
     lives: list[Live]
     is_here: bool
 
 
 class Comparison(NamedTuple):
-    """What was found, block by block; a block may be in several of these."""
+    """The blocks of a comparison, by category. A block may be in several categories."""
 
     missing: list[Live]
-    """Should be here, and is not."""
+    """Blocks that belong on this node but are absent."""
     surplus: list[tuple[Live, Seen]]
-    """Here, and others' to hold."""
+    """Blocks that are stored here but belong on other nodes."""
     counted: list[Alike]
-    """This node is in charge of counting the copies."""
+    """Blocks whose replicas this node is responsible for counting."""
     unwanted: list[tuple[Multihash, Seen]]
-    """Here, and no pin wants it."""
+    """Blocks that are stored here but that no pin references."""
     kept: list[Live]
-    """Here, and only pins want it that were removed a short while ago."""
+    """Blocks that are stored here and referenced only by recently removed pins."""
 
 
 def compare(
     store: BlockStore, live: Mapping[Multihash, Live], shards: Iterable[int], stand_in: Callable[[int], Stand]
 ) -> Comparison:
-    """All blocks of these shards: the live ones, and those on the disk. Raises what looking at the disk raises."""
+    """Compare the live blocks with all blocks on disk in these shards. Propagates the store's errors."""
     here = set().union(*map(store.iterate, shards))
     return _compare(store, live, here, stand_in)
 
@@ -48,7 +48,7 @@ def compare(
 def compare_some(
     store: BlockStore, live: Mapping[Multihash, Live], stand_in: Callable[[int], Stand]
 ) -> Comparison:
-    """These live blocks only."""
+    """Compare only these live blocks with the disk."""
     here = {block for block in live if store.has(block)}
     return _compare(store, live, here, stand_in)
 

@@ -1,8 +1,8 @@
-"""Large blocks go between buffer and disk past the page cache, until somebody reads one for the second time.
+"""Reads and writes large blocks with direct I/O, bypassing the page cache until a block is read a second time.
 
-To fill the cache with a block costs more CPU time than its SHA-256, and pushes out what other programs need. Most
-blocks are written once and read rarely. Direct I/O pays only with buffers that are one piece of physical memory: a
-request for 256 scattered pages takes a virtual disk two to six times as long.
+Caching a block costs more CPU time than its SHA-256 and evicts other programs' data, and most blocks are written once
+and rarely read. Direct I/O only pays off with physically contiguous buffers: a request for 256 scattered pages takes
+two to six times as long on a virtual disk.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ MIN_BYTES = 256 * 1024
 SECTOR_BYTES = 4096
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
 REMEMBERED = 4096
-"""Blocks that were read: at least so many are known again, at most twice as many."""
+"""The number of recently read blocks to remember: at least this many, and at most twice as many."""
 
 
 def new_buffer() -> memoryview:
-    """Room for the largest block, in a huge page where the kernel has one. Raises OSError."""
-    # A mapping, not a bytearray: malloc would keep and fragment freed megabytes. What is never touched takes no memory.
+    """Allocate a buffer for the largest block, in a huge page if one is available. Raises OSError."""
+    # Use mmap, not a bytearray: malloc would retain and fragment freed megabytes. Untouched pages take no memory.
     mapped = mmap.mmap(-1, MAX_BLOCK + HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
     with contextlib.suppress(OSError):
         mapped.madvise(mmap.MADV_HUGEPAGE)
@@ -35,18 +35,21 @@ def new_buffer() -> memoryview:
 
 
 def buffer_in(mapped: mmap.mmap) -> memoryview:
-    """Another view of the buffer whose `obj` this is."""
+    """Return a new view of the buffer whose `obj` is `mapped`."""
     begin = -ctypes.addressof(ctypes.c_char.from_buffer(mapped)) % HUGE_PAGE_BYTES
     return memoryview(mapped)[begin : begin + MAX_BLOCK]
 
 
 def write(fd: int, data: memoryview) -> int:
-    """The begin of a file; how many bytes. The caller writes the rest, which may be all, and syncs. Raises OSError."""
+    """Write the start of a file with direct I/O and return the byte count, which may be 0. Raises OSError.
+
+    The caller writes the rest and syncs.
+    """
     return _move(os.writev, fd, data)
 
 
 def read(fd: int, into: memoryview) -> int:
-    """As `write`, the other way."""
+    """Read the start of a file with direct I/O and return the byte count, which may be 0. Raises OSError."""
     return _move(os.readv, fd, into)
 
 
@@ -57,7 +60,7 @@ def _move(call: Callable[[int, list[memoryview]], int], fd: int, view: memoryvie
         fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
         return call(fd, [view])
     except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP, errno.EFAULT):  # not on this disk, or with this memory
+        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP, errno.EFAULT):  # unsupported disk or buffer
             raise
         return 0
     finally:
@@ -65,14 +68,14 @@ def _move(call: Callable[[int, list[memoryview]], int], fd: int, view: memoryvie
 
 
 class Rereads:
-    """Which blocks were read lately. For all threads: what a race loses costs one more read of the disk."""
+    """Tracks recently read blocks. Threads share it without a lock: a race costs only one more disk read."""
 
     def __init__(self) -> None:
         self._newer: set[int] = set()
         self._older: set[int] = set()
 
     def is_again(self, block: Multihash) -> bool:
-        """This one is read now; was it before?"""
+        """Record a read of the block, and return whether it was read recently."""
         key = hash(block)
         is_known = key in self._newer or key in self._older
         if len(self._newer) >= REMEMBERED:

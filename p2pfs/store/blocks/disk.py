@@ -1,11 +1,11 @@
-"""Blocks as files (see `layout` for where they lie).
+"""Implements the block store with one file per block (see `store/layout.py` for the paths).
 
-Durability follows the order write, fsync of the file, rename, fsync of the folder; a block counts after the
-last of them. Small blocks take these steps together (`put_many`); many of them are made durable by a log (`recent`).
-A crash leaves files in `temp` at most, which the next start removes, and the log, whose blocks it puts again. Nothing
-is cached: what `ls` shows is what there is.
+A block is durable after four steps: write, fsync of the file, rename, fsync of the directory. Small blocks go through
+these steps together (`put_many`), and batches of them are made durable by a write-ahead log (`wal`). A crash leaves at
+most files in `temp`, which the next start removes, and the log, which it replays. Nothing is cached: `ls` shows the
+true state.
 
-All changes to one block are made by one thread at a time (`changes`); other blocks do not wait for it.
+Changes to one block are serialized (`block_locks`) and do not delay other blocks.
 """
 
 from __future__ import annotations
@@ -39,15 +39,15 @@ _NOT_THE_FILES_FAULT = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class DiskStore:
-    """A `BlockStore` (the contract is there) in a data directory that this process holds the lock of."""
+    """A `BlockStore` in a data directory whose lock this process holds."""
 
     def __init__(
         self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
         is_direct: bool = True,
     ) -> None:
-        """Open, or lay out, the store. Sizes in bytes, max_size None for no limit. `is_direct`: see `direct`.
+        """Open or create the store. Sizes are in bytes, and a `max_size` of None is unlimited.
 
-        Raises NoSpace, Busy, Refused.
+        `is_direct` enables `direct_io`. Raises NoSpace, Busy, Refused.
         """
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
@@ -68,8 +68,8 @@ class DiskStore:
             self._recent = WriteAheadLog(os.path.join(self._data_dir, layout.RECENT), self._blocks)
             if self._recent.is_left or (not is_new and not self._space.usage().is_exact):
                 is_whole = self._put_again()
-                # After an unclean stop: a block may have got its name without its folder having been synced. From now
-                # on `has` says that it is here, so it has to be.
+                # After an unclean shutdown, a block may have been renamed without its directory being synced. `has`
+                # will report it from now on, so it must be made durable.
                 self._shards.sync_all()
                 if is_whole:
                     self._recent.clear()
@@ -77,7 +77,7 @@ class DiskStore:
             raise disk_error(f"cannot open the block store {self._data_dir}", error) from error
 
     def _put_again(self) -> bool:
-        """Blocks that were durable by a log alone; False when the disk does not take all of them."""
+        """Replay the write-ahead log. Return False if some of its blocks could not be written."""
         is_whole, scratch = True, memoryview(bytearray(MAX_SMALL))
         for block, data in self._recent.left():
             found = blockfile.look(path := self._path(block))
@@ -90,7 +90,7 @@ class DiskStore:
                     continue
                 os.unlink(path)
             new = NewFile(path, f"{self._temp}/0/{next(self._numbers)}", data)
-            blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # by `sync_all`
+            blockfile.write_files([new], self._shards, is_durable=self._shards.has_full_sync)  # `sync_all` follows
             is_whole &= new.error is None
         return is_whole
 
@@ -98,14 +98,14 @@ class DiskStore:
         name = layout.block_name(block)
         return f"{self._blocks}/{name[:3]}/{name}"
 
-    # --- looking -------------------------------------------------------------------------------------
+    # --- reads ---------------------------------------------------------------------------------------
 
     def has(self, block: Multihash, renew: bool = False) -> bool:
         """See `BlockStore.has`. One system call."""
         return self._look_at(block, blockfile.renew if renew else os.stat) is not None
 
     def seen(self, block: Multihash) -> Seen | None:
-        """See `BlockStore.seen`. One system call. What is no file is no block."""
+        """See `BlockStore.seen`. One system call. Only a regular file counts as a block."""
         found = self._look_at(block, os.stat)
         if found is None or not stat.S_ISREG(found.st_mode):
             return None
@@ -121,8 +121,8 @@ class DiskStore:
                 return None
             except OSError as error:
                 raise disk_error(f"cannot look at {path}", error) from error
-            # A file whose folder is not synced yet is no durable block; one that a removal had looked at
-            # before it was renewed is about to go. Both are changing, or were and have left their mark.
+            # A file whose directory is not yet synced is not durable, and a file that a removal checked before this
+            # renewal is about to be deleted. In both cases the block is still locked, or the mark has changed.
             if self._changes.is_changing(block):
                 return None
             if self._changes.mark(shard) is mark:
@@ -141,12 +141,12 @@ class DiskStore:
         path = self._path(block)
         inode = None
         try:
-            # Not blocking: a FIFO in place of a block must not stop the thread.
+            # O_NONBLOCK keeps a FIFO in place of a block from hanging the thread.
             fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
             try:
                 found = os.fstat(fd)
                 length = self._read_file(block, fd, found.st_size, into[:MAX_BLOCK])
-                # A FIFO gives no bytes, which is what an empty block is.
+                # A FIFO yields no bytes, so it would pass for the empty block.
                 if length is not None and stat.S_ISREG(found.st_mode) and matches(block, into[:length]):
                     return length
                 inode, why = found.st_ino, "its bytes do not have the hash that names it"
@@ -171,7 +171,7 @@ class DiskStore:
                 os.close(fd)
             if length:
                 return length
-        return self.read(block, into)  # which knows what is wrong, if anything is
+        return self.read(block, into)  # `read` diagnoses the problem, if there is one
 
     def _read_file(self, block: Multihash, fd: int, size: int, into: memoryview) -> int | None:
         is_direct = self._is_direct and size >= direct_io.MIN_BYTES and not self._rereads.is_again(block)
@@ -182,7 +182,7 @@ class DiskStore:
         yield from filter(None, map(layout.parse_name, sorted(self._list(shard))))
 
     def _list(self, shard: int) -> list[str]:
-        """The names in a shard's folder that may be those of its blocks."""
+        """Return the names in a shard's directory that may be blocks of that shard."""
         folder = layout.SHARD_FOLDERS[shard]
         path = os.path.join(self._blocks, folder)
         try:
@@ -204,19 +204,19 @@ class DiskStore:
                 size == len(scratch) == self._read_file(block, source, size, scratch) and matches(block, scratch)
             )
             return is_right and may_share(offset, size) and share(source, 0, size, fd, offset)
-        except OSError:  # `read` will tell what is wrong
+        except OSError:  # `read` will report the problem
             return False
         finally:
             os.close(source)
 
-    # --- changing ------------------------------------------------------------------------------------
+    # --- writes --------------------------------------------------------------------------------------
 
     def part_of(self, fd: int, offset: int, size: int) -> Clone | None:
         """See `BlockStore.part_of`."""
         number = next(self._numbers)
         try:
             return self._sharing.clone(fd, offset, size, f"{self._temp}/{number % len(layout.TEMP_FOLDERS):x}/{number}")
-        except OSError:  # `put` will tell what is wrong
+        except OSError:  # `put` will report the problem
             return None
 
     def put(
@@ -231,16 +231,16 @@ class DiskStore:
     def put_many(
         self, blocks: Sequence[tuple[Multihash, memoryview]], is_verified: bool = False, clone: Clone | None = None
     ) -> list[Outcome]:
-        """See `BlockStore.put_many`; `clone` is that of a single block."""
+        """See `BlockStore.put_many`. `clone` is only valid with a single block."""
         if self._space.needs_count:
             self._recount.run_first()
-        # It might fill the disk that the mount point is on.
+        # Writing to an unmounted data directory could fill the disk that holds the mount point.
         gone = None if self._mounted.is_there else errors.NoSpace(f"{self._data_dir} is not mounted any more")
         outcomes: list[Outcome] = [_refusal(block, data, is_verified) or gone for block, data in blocks]
         left = [number for number, refusal in enumerate(outcomes) if refusal is None]
         while left:
-            # What comes twice comes for two: the second finds it here, and renews it, so that neither takes it back
-            # from the other.
+            # A block that is listed twice has two writers. The second put finds and renews it, so that neither writer
+            # can discard it while the other depends on it.
             now = {blocks[number][0]: number for number in reversed(left)}
             with self._changes.of_all(now):
                 written = self._write_absent({block: blocks[number][1] for block, number in now.items()}, clone)
@@ -250,7 +250,7 @@ class DiskStore:
         return outcomes
 
     def _write_absent(self, blocks: dict[Multihash, memoryview], clone: Clone | None) -> dict[Multihash, Outcome]:
-        """Write those of these blocks that are not here. Only within a change of all of them."""
+        """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
         outcomes: dict[Multihash, Outcome] = {}
         files: dict[Multihash, NewFile] = {}
         try:
@@ -270,16 +270,16 @@ class DiskStore:
                 self._space.release(file.size)
 
     def _hold(self, blocks: dict[Multihash, memoryview]) -> contextlib.AbstractContextManager[bool]:
-        """Make them durable by a log, if they are small and many; false: each needs a sync of its own."""
+        """Log a batch of small blocks ahead. The context yields False if each block needs its own sync instead."""
         is_worth_it = len(blocks) >= MIN_BLOCKS and max(map(len, blocks.values())) <= MAX_SMALL
-        if is_worth_it and self._shards.has_full_sync:  # nothing else could make their files durable later
+        if is_worth_it and self._shards.has_full_sync:  # only syncfs can make their files durable later
             return self._recent.holding(blocks.items())
         return contextlib.nullcontext(False)
 
     def _new_file(
         self, block: Multihash, data: memoryview, clone: Clone | None
     ) -> NewFile | errors.NoSpace | None:
-        """The file to write, with room reserved for it; None when the block is here, and young now."""
+        """Reserve space and return the file to write, None if the block exists (it is renewed), or the error."""
         path = self._path(block)
         try:
             if self._is_whole(path, shard_of(block), len(data)):
@@ -300,14 +300,14 @@ class DiskStore:
         return self._cannot_write(file.path, file.error)
 
     def _cannot_write(self, path: str, error: OSError) -> errors.NoSpace:
-        # Whatever the reason is, this disk takes no block now, and the writer has to find another.
+        # Whatever the cause, this disk cannot take blocks now, and the writer must find another.
         self._mounted.is_in_doubt = True
         is_limit = error.errno in (errno.EMFILE, errno.ENFILE)
         advice = LIMIT_ADVICE if is_limit else "look at the disk, its permissions and the kernel's log"
         return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
 
     def _is_whole(self, path: str, shard: int, size: int) -> bool:
-        """Renew the block if it is here. What is in its place and cannot be it goes to quarantine."""
+        """Renew the block and return True if it exists. A file of the wrong type or size is quarantined."""
         try:
             blockfile.renew(path)
             found = os.stat(path)
@@ -344,11 +344,11 @@ class DiskStore:
         except OSError as error:
             raise disk_error(f"cannot remove {path}", error) from error
 
-    # --- figures -------------------------------------------------------------------------------------
+    # --- usage ---------------------------------------------------------------------------------------
 
     @property
     def needs_count(self) -> bool:
-        """See `BlockStore.needs_count`: after an unclean stop, with a `max_size`."""
+        """See `BlockStore.needs_count`. True after an unclean shutdown if `max_size` is set."""
         return self._space.needs_count
 
     def usage(self) -> Usage:
@@ -380,7 +380,7 @@ class DiskStore:
         self._recount.stop()
 
     def _filled(self) -> set[int]:
-        """The shards that have a folder."""
+        """Return the shards that have a directory."""
         try:
             names = set(os.listdir(self._blocks))
         except OSError as error:
@@ -388,7 +388,7 @@ class DiskStore:
         return {shard for shard, name in enumerate(layout.SHARD_FOLDERS) if name in names}
 
     def _sizes(self, shard: int) -> Iterator[int]:
-        """Of the blocks of a shard, in bytes."""
+        """Yield the size in bytes of each block in a shard."""
         for block in self.iterate(shard):
             found = _look(self._path(block))
             if found and stat.S_ISREG(found.st_mode):
@@ -399,7 +399,7 @@ class DiskStore:
         return self._quarantine.count()
 
     def close(self) -> None:
-        """See `BlockStore.close`. Keeps the figures, so that the next start knows them."""
+        """See `BlockStore.close`. Saves the usage counters for the next start."""
         if self._mounted.is_there:
             self._recent.close()
             self._space.save()

@@ -1,4 +1,4 @@
-"""The folders of a data directory: made when they are missing, and cleared of what a crash left half done."""
+"""Creates the block store's directories and removes the temporary files that a crash left in them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from p2pfs.store.datadir import has_full_sync, make_folder, sync_file_system, sy
 
 
 def prepare(data_dir: str) -> None:
-    """Make those that are missing, durably, and remove blocks that were on their way in. Raises OSError."""
+    """Durably create missing directories and delete partly written blocks. Raises OSError."""
     blocks, temp = os.path.join(data_dir, layout.BLOCKS), os.path.join(data_dir, layout.TEMP)
     for folder in (os.path.join(data_dir, layout.QUARANTINE), temp, blocks):
         make_folder(folder)
@@ -28,35 +28,34 @@ def _clear(folder: str) -> None:
 
 
 class ShardFolders:
-    """The folders of blocks, by path, each made for its first block: so a new node starts at once, also on a slow disk.
+    """The shard directories, by path. Each is created for its first block, so a new node starts fast on a slow disk.
 
-    That block counts only once its folder is durable.
-
-    Threads share it: one may put a block into a folder that another has just made and not synced yet.
+    That block is durable only once its directory is. Threads share this object, so one may put a block into a directory
+    that another has created but not yet synced.
     """
 
     def __init__(self, blocks: str) -> None:
         """Raises OSError."""
         self._blocks = blocks
         self.has_full_sync = has_full_sync(blocks)
-        sync_folder(blocks)  # a process that was killed may have made some
+        sync_folder(blocks)  # a killed process may have left unsynced directories
         self._durable = {os.path.join(blocks, name) for name in os.listdir(blocks)}
         self._made: set[str] = set()
-        """And not synced yet."""
+        """Directories that were created but not yet synced."""
 
     def expect(self, folder: str) -> None:
-        """A block is on its way there. A folder that is made now may be synced by another thread meanwhile."""
+        """Create the directory for an incoming block if needed. Doing so early lets another thread's sync cover it."""
         if folder not in self._durable and folder not in self._made:
             self.make(folder)
 
     def make(self, folder: str) -> None:
-        """Make one that is not there: new, or removed by somebody. Raises OSError."""
+        """Create a directory that is new or was removed. Raises OSError."""
         self._durable.discard(folder)
         make_folder(folder)
         self._made.add(folder)
 
     def sync_all(self) -> None:
-        """Make all names in them durable; with `has_full_sync`, all contents too. Raises OSError."""
+        """Make all directory entries durable, and with `has_full_sync` all file contents too. Raises OSError."""
         if self.has_full_sync:
             sync_file_system(self._blocks)
             return
@@ -64,7 +63,7 @@ class ShardFolders:
             sync_folder(folder)
 
     def sync(self, folders: Iterable[str]) -> None:
-        """See to it that they outlast a crash. Raises OSError."""
+        """Make sure that these directories survive a crash. Raises OSError."""
         new = set(folders) - self._durable
         if new:
             new |= self._made

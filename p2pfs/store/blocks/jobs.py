@@ -1,7 +1,7 @@
-"""Jobs of one block each, for native threads: everything that a block needs while no greenlet has to run.
+"""Jobs for native threads that read, hash and write a block without returning to the event loop.
 
-Between two greenlet switches a block is read, hashed and written here in one go; the GIL is released for nearly all
-of it. Buffers come from the caller and stay the caller's.
+Each job does all the work for a block between two greenlet switches, with the GIL released nearly throughout. Buffers
+belong to the caller.
 """
 
 from __future__ import annotations
@@ -24,33 +24,33 @@ ZEROS = memoryview(bytes(MAX_BLOCK))
 
 
 class Taken(NamedTuple):
-    """What became of a leaf: its name, and its fate on this disk."""
+    """The hash of an ingested leaf, and whether it was stored on this disk."""
 
     block: Multihash
     is_local: bool
-    """It is durable on this disk."""
+    """Whether the leaf is durable on this disk."""
     token: int | None
-    """Its age token when it is new here (`BlockStore.put`)."""
+    """The age token, if the leaf is new here (see `BlockStore.put`)."""
     refusal: errors.NoSpace | None
-    """Why it should be on this disk and is not."""
+    """The error, if the leaf belongs on this disk but could not be stored."""
 
 
 class Put(Protocol):
-    """`BlockStore.put`, or a node's way to it."""
+    """`BlockStore.put`, or a node's wrapper around it."""
 
     def __call__(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
-        """See there."""
+        """See `BlockStore.put`."""
 
 
 class BlockSink(Protocol):
-    """What a leaf is kept by: a `BlockStore`, or a node's way to one."""
+    """A destination for leaves: a `BlockStore`, or a node's wrapper around one."""
 
     def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
         """See `BlockStore.put`."""
 
 
 def read_range(fd: int, offset: int, view: memoryview) -> None:
-    """Fill the view from a file. Raises Refused when the file has become shorter than it was, or cannot be read."""
+    """Fill the view from a file. Raises Refused if the file has shrunk or cannot be read."""
     done = 0
     while done < len(view):
         try:
@@ -65,7 +65,7 @@ def read_range(fd: int, offset: int, view: memoryview) -> None:
 
 
 def _name_of(fd: int) -> str:
-    """What an open file is called: who gave it to us may have given thousands."""
+    """Return the path of an open file for error messages, since a client may have passed thousands of files."""
     return show(os.readlink(b"/proc/self/fd/%d" % fd))
 
 
@@ -80,7 +80,7 @@ def write_range(fd: int, offset: int, view: memoryview) -> None:
 
 
 def flush(fd: int, stays_cached: bool) -> None:
-    """Have what was written to a file on the disk. Raises NoSpace: the kernel tells of a failed write only once."""
+    """Flush a file's data to disk. Raises NoSpace, because the kernel reports a failed write only once."""
     try:
         os.fdatasync(fd)
         if not stays_cached:
@@ -90,7 +90,7 @@ def flush(fd: int, stays_cached: bool) -> None:
 
 
 def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offset: int) -> bool:
-    """Have a whole block that was just verified in a file; True: shared with ours, not written. Raises NoSpace."""
+    """Put a block that was just verified into a file. Return True if it was reflinked, not copied. Raises NoSpace."""
     is_shared = store.lend(block, fd, offset)
     if not is_shared:
         write_range(fd, offset, data)
@@ -98,7 +98,7 @@ def deliver(store: BlockStore, block: Multihash, data: memoryview, fd: int, offs
 
 
 def take_leaf(store: BlockSink, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]) -> Taken:
-    """Hash a leaf; when it should be on this disk, make it durable."""
+    """Hash a leaf, and store it durably if it belongs on this disk."""
     return _take(store.put, multihash(hash_code, view), view, is_mine)
 
 
@@ -114,7 +114,7 @@ def _take(put: Put, block: Multihash, view: memoryview, is_mine: Callable[[Multi
 def take_leaf_from(
     fd: int, offset: int, store: BlockStore, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]
 ) -> Taken:
-    """Read a leaf from a file, then as `take_leaf`. One in a hole is known: it is neither read nor hashed."""
+    """Read a leaf from a file and handle it like `take_leaf`. A leaf in a hole is neither read nor hashed."""
     if is_hole(fd, offset, len(view)):
         view[:] = ZEROS[: len(view)]
         return _take(store.put, of_zeros(hash_code, len(view)), view, is_mine)
@@ -130,7 +130,7 @@ def take_leaf_from(
 
 
 def cuts_from(fd: int, offset: int, view: memoryview, cutter: Cutter, is_end: bool) -> list[int]:
-    """Fill the view from a file; the lengths of the leaves that begin there (`Cutter.cuts`)."""
+    """Fill the view from a file and return the lengths of the leaves that start in it (see `Cutter.cuts`)."""
     read_range(fd, offset, view)
     return cutter.cuts(view, is_end)
 
@@ -138,8 +138,10 @@ def cuts_from(fd: int, offset: int, view: memoryview, cutter: Cutter, is_end: bo
 def read_small(
     store: BlockStore, blocks: Sequence[Multihash], scratch: memoryview
 ) -> list[bytes | errors.P2pfsError]:
-    """The verified bytes of small blocks, or why not: NotFound, Corrupt; TooBig for one that is not small, and for all
-    that do not fit into one message any more."""
+    """Read and verify small blocks, and return the bytes or the error for each.
+
+    The errors are NotFound, Corrupt, and TooBig for a block that is not small or no longer fits into one message.
+    """
     found: list[bytes | errors.P2pfsError] = []
     left = MAX_MESSAGE
     for block in blocks:
@@ -155,7 +157,7 @@ def read_small(
 
 
 def is_there(fd: int, offset: int, view: memoryview, block: Multihash) -> bool:
-    """Does the file hold this very leaf at the offset already? Uses the view as scratch."""
+    """Return whether the file already holds this leaf at `offset`. Uses the view as scratch space."""
     if is_hole(fd, offset, len(view)):
         return of_zeros(block[0], len(view)) == block
     try:

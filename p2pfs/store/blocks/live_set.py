@@ -1,12 +1,12 @@
-"""What the catalog wants, gathered block by block while an audit walks it: too much for memory, so on disk if need be.
+"""Collects the live set (the blocks that pins reference) during an audit, spilling to disk if it outgrows memory.
 
-256 buckets by the first byte of the digest, each one of the parts that an audit compares with the disk (16 shards).
-Records wait in memory, 41 bytes each, up to a limit; then all of them are appended to one file a bucket, `bucket-3f`. A
-full disk must not stop the audit, which may be about to make room: then they stay in memory, over the limit.
+Blocks are partitioned into 256 buckets by the first byte of the digest. A bucket covers 16 shards and is the unit that
+an audit compares with the disk. Records of 41 bytes are buffered in memory up to a limit, and then all are appended to
+one file per bucket, such as `bucket-3f`. On a full disk they stay in memory beyond the limit, because the audit may be
+about to free space. Blocks with a 64-byte digest have longer records and 256 buffers and files of their own, such as
+`bucket-13f`.
 
-Blocks with a digest of 64 bytes have longer records, and lists and files of their own: 256 more, `bucket-13f`.
-
-An inventory is of use as long as the process runs: nothing is synced, and files of an earlier one are removed.
+An inventory is valid only while the process runs: nothing is synced, and the files of an earlier one are removed.
 """
 
 from __future__ import annotations
@@ -28,30 +28,30 @@ from p2pfs.store.datadir import write_all
 
 BUCKETS = 256
 _RECORDS = {34: struct.Struct(">34sHI?"), 66: struct.Struct(">66sHI?")}
-"""The fields of a `Live`, by the length of its block's name."""
+"""The packed form of a `Live`, by the length of its multihash."""
 _SHAPES = tuple(_RECORDS.values())
 _PILES = BUCKETS * len(_SHAPES)
-"""Lists and files of records: those of the first shape for each bucket, then those of the next."""
+"""The number of record buffers and files: one per bucket for the first record format, then for the second."""
 _MAX_SIZE = 2**32 - 1
 _MAX_COPIES = 2**16 - 1
 _FEW = 32
-"""To search the bytes of a bucket for so many blocks takes less time than to go through its records once."""
+"""For up to this many blocks, searching a bucket's bytes is faster than unpacking all its records."""
 
 
 class Excerpt(NamedTuple):
-    """What was entered in an inventory between two of its positions."""
+    """The records that were added to an inventory between two positions."""
 
     begin: Sequence[int]
     end: Sequence[int]
     digest: int
-    """Of its records, which may be copied for months: what a flipped bit hid would be collected."""
+    """A checksum of the records. They may be copied for months, and a flipped bit would get a live block collected."""
 
 
 class Inventory:
-    """The live blocks of one walk. Blocking; for one thread at a time."""
+    """The live blocks found by one catalog walk. Calls block, and only one thread may use it at a time."""
 
     def __init__(self, folder: str | os.PathLike[str], memory_bytes: int = 32 * 1024 * 1024) -> None:
-        """`folder` is for this alone; it is made when it is needed, and its bucket files go now. Raises OSError."""
+        """`folder` is used exclusively and created on demand. Old bucket files in it are deleted. Raises OSError."""
         self._folder = os.fspath(folder)
         self._limit_bytes: float = memory_bytes
         self._waiting = [bytearray() for _ in range(_PILES)]
@@ -60,10 +60,10 @@ class Inventory:
         self._remove_files()
 
     def add(self, lives: Iterable[Live]) -> None:
-        """Enter blocks; one may come any number of times. An error of the disk only costs memory.
+        """Add blocks, which may repeat. A disk error only increases memory use.
 
-        Sizes beyond 4 GiB, which only a false catalog record claims, are kept as that. Raises ValueError for a block
-        that no store can hold: an identity hash.
+        Sizes above 4 GiB, which only an incorrect catalog record can claim, are clamped. Raises ValueError for an
+        identity hash, which no store can hold.
         """
         for live in lives:
             block = live.block
@@ -81,16 +81,16 @@ class Inventory:
                 self._spill()
 
     def position(self) -> Sequence[int]:
-        """How far it is filled."""
+        """Return the current end position, for use with `since`."""
         return array("I", (self._written[pile] + len(self._waiting[pile]) for pile in range(_PILES)))
 
     def since(self, begin: Sequence[int]) -> Excerpt:
-        """What was entered since a position. Raises OSError."""
+        """Return the excerpt that was added since a position. Raises OSError."""
         end = self.position()
         return Excerpt(begin, end, self._digest(begin, end))
 
     def copy(self, source: Inventory, excerpt: Excerpt) -> Excerpt | None:
-        """Enter an excerpt of another one; where it is here. None: it is damaged there."""
+        """Append an excerpt of another inventory and return its location here, or None if the source is damaged."""
         begin = self.position()
         try:
             if source._digest(excerpt.begin, excerpt.end) != excerpt.digest:
@@ -122,29 +122,29 @@ class Inventory:
             for pile in range(_PILES):
                 self._append(pile)
         except OSError:
-            # From now on without a limit: to try again with each block would take longer than the walk.
+            # Stop spilling: retrying for every block would take longer than the walk itself.
             self._limit_bytes = math.inf
 
     def _append(self, pile: int) -> None:
         waiting = self._waiting[pile]
         if not waiting:
             return
-        begin = 0 if self._written[pile] else os.O_TRUNC  # what an earlier one could not remove
+        begin = 0 if self._written[pile] else os.O_TRUNC  # an earlier inventory may have left the file
         fd = os.open(self._path(pile), os.O_WRONLY | os.O_CREAT | os.O_APPEND | begin, 0o600)
         try:
             with memoryview(waiting) as view:
                 write_all(fd, view)
         finally:
             os.close(fd)
-        # Only now: what a failed attempt wrote is never read, and is still in memory.
+        # Update the length last, so that a partial write is never read and its records stay in memory.
         self._written[pile] += len(waiting)
         self._waiting_bytes -= len(waiting)
         self._waiting[pile] = bytearray()
 
     def bucket(self, number: int) -> dict[Multihash, Live]:
-        """The blocks of a bucket, each once: with the most copies that were asked for, as a branch if it ever was one.
+        """Return a bucket's blocks without duplicates, each with its highest requested replica count.
 
-        Raises OSError when what was written cannot be read.
+        A block is a branch if any of its records says so. Raises OSError if spilled records cannot be read.
         """
         lives = list(map(Live._make, dict.fromkeys(self._records(number))))
         found = {live.block: live for live in lives}
@@ -154,7 +154,7 @@ class Inventory:
         return found
 
     def find(self, number: int, blocks: Collection[Multihash]) -> dict[Multihash, Live]:
-        """Of the blocks of a bucket these alone, as `bucket` gives them, in a fraction of its time. Raises OSError."""
+        """Like `bucket`, but only for the given blocks, and much faster. Raises OSError."""
         found: dict[Multihash, Live] = {}
         for record in self._records(number) if len(blocks) > _FEW else self._search(number, blocks):
             if record[0] in blocks:
@@ -163,7 +163,7 @@ class Inventory:
         return found
 
     def slices(self, most: int) -> Iterator[list[int]]:
-        """The buckets that hold something, several together as long as they are of fewer than `most` records."""
+        """Yield the non-empty buckets in groups of at most `most` records. A larger bucket forms its own group."""
         gathered: list[int] = []
         records = 0
         for number in range(BUCKETS):
@@ -213,7 +213,7 @@ class Inventory:
         return os.path.join(self._folder, f"bucket-{pile:02x}")
 
     def close(self) -> None:
-        """Forget everything and remove the files, if the disk lets us."""
+        """Drop all records and remove the files, ignoring disk errors."""
         self._waiting = [bytearray() for _ in range(_PILES)]
         self._waiting_bytes = 0
         self._written = [0] * _PILES
@@ -225,11 +225,11 @@ class Inventory:
         for pile in range(_PILES):
             with contextlib.suppress(OSError):
                 os.unlink(self._path(pile))
-        with contextlib.suppress(OSError):  # somebody has put something into it
+        with contextlib.suppress(OSError):  # the directory may contain unrelated files
             os.rmdir(self._folder)
 
 
 def _merged(live: Live, other: Live) -> Live:
-    """What two records want of a block together."""
+    """Merge two records of the same block."""
     block, copies, size, is_branch = live
     return Live(block, max(copies, other.copies), max(size, other.size), is_branch or other.is_branch)

@@ -1,4 +1,4 @@
-"""Is a data directory still on the disk that the node began with, and does that disk take anything?"""
+"""Checks that the data directory is still on the disk that the node started with, and that the disk is writable."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ from p2pfs import errors
 from p2pfs.store.datadir import TEMP_ENDING, is_data_dir
 
 PROBE_S = 30.0
-"""After so long without a doubt something is written all the same: a disk may fail while nobody stores."""
+"""The interval of write probes when no write has failed, since a disk can also fail while idle."""
 _NOT_ITS_FAULT = {errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class MountCheck:
-    """A data directory, told from what else may come to be at its path: an empty mount point, another disk."""
+    """Distinguishes the data directory from anything that later takes its path: an empty mount point, another disk."""
 
     def __init__(self, path: str) -> None:
-        """What is there now is the right one. Raises OSError."""
+        """Record the identity of the directory that is at `path` now. Raises OSError."""
         self._path = path
         self._probe = os.path.join(path, f"probe{TEMP_ENDING}")
         self._device_and_inode = _identify(path)
         self._probed_at = time.monotonic()
         self._fault = ""
         self.is_in_doubt = False
-        """Set by whoever could not write."""
+        """Set by a caller whose write failed, to trigger a probe."""
 
     @property
     def is_there(self) -> bool:
-        """One system call."""
+        """Whether the original directory is still at its path. Costs one system call."""
         try:
             return _identify(self._path) == self._device_and_inode
         except OSError:
             return False
 
     def fault(self) -> str:
-        """Why nothing can be written, in some words; empty when it can, or when only room lacks.
+        """Return a short reason why the disk is unwritable, or "" if it is writable or merely full.
 
-        Raises Unready when another data directory is there now: what is open here is of the one before.
+        Raises Unready if another data directory has taken the path, because open files still refer to the old one.
         """
         if not self.is_there:
             if is_data_dir(self._path):

@@ -1,4 +1,4 @@
-"""Where bad copies go: out of the way, and kept for whoever wants to know what happened to them."""
+"""Moves corrupt replicas out of the block store and keeps them for inspection."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2pfs.store.datadir import disk_error, make_folder
 
 
 class Quarantine:
-    """The folder of a data directory, and the account that bad copies leave."""
+    """The quarantine directory. Blocks that are moved here are subtracted from the store's usage."""
 
     def __init__(self, data_dir: str, space: Space, changes: BlockLocks) -> None:
         self._folder = os.path.join(data_dir, layout.QUARANTINE)
@@ -25,9 +25,9 @@ class Quarantine:
         self._changes = changes
 
     def take(self, path: str, shard: int) -> str:
-        """Move a block's file, or what is in its place, here; its new path. Raises OSError.
+        """Quarantine whatever is at a block's path and return its new path. Raises OSError.
 
-        Only within a change of the block.
+        The caller must hold the block's lock.
         """
         found = os.lstat(path)
         target = move(path, self._folder)
@@ -36,7 +36,7 @@ class Quarantine:
         return target
 
     def condemn(self, block: Multihash, path: str, inode: int | None, why: str) -> errors.Corrupt:
-        """Quarantine the file that was read, unless a good one has taken its place; the error that says so."""
+        """Quarantine the file that was read, unless it has been replaced, and return the error to raise."""
         is_in_place = False
         try:
             with self._changes.of(block) as shard:
@@ -45,7 +45,7 @@ class Quarantine:
                 else:
                     done = f"moved to {self.take(path, shard)}"
         except OSError as error:
-            # What is absent may be the place that it was to go to.
+            # The missing path may be the destination rather than the block.
             if isinstance(error, ABSENT) and not os.path.lexists(path):
                 done = "it was removed meanwhile"
             else:
@@ -56,19 +56,19 @@ class Quarantine:
         return found
 
     def count(self) -> int:
-        """How many bad copies are here. Raises NoSpace, Busy, Refused."""
+        """Return the number of quarantined replicas. Raises NoSpace, Busy, Refused."""
         try:
             return len(os.listdir(self._folder))
-        except FileNotFoundError:  # somebody removed the folder
+        except FileNotFoundError:  # the directory was removed
             return 0
         except OSError as error:
             raise disk_error(f"cannot list {self._folder}", error) from error
 
 
 def move(path: str, folder: str) -> str:
-    """Move a file, or whatever it is, to `<name>.<Unix time>` in the folder; the new path. Raises OSError.
+    """Move a file of any type to `<name>.<Unix time>` in `folder` and return the new path. Raises OSError.
 
-    One thread at a time for each name. Nothing that is there already is replaced.
+    Only one thread at a time may move a given name. Existing files are never replaced.
     """
     base = os.path.join(folder, f"{os.path.basename(path)}.{int(time.time())}")
     target = base
@@ -81,6 +81,6 @@ def move(path: str, folder: str) -> str:
     except FileNotFoundError:
         if not os.path.lexists(path):
             raise
-        make_folder(folder)  # somebody removed it
+        make_folder(folder)  # the directory was removed
         os.rename(path, target)
     return target

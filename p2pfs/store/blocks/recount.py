@@ -1,4 +1,4 @@
-"""Counting what is stored from the beginning, shard by shard, while blocks come and go."""
+"""Recounts the stored blocks shard by shard, concurrently with puts and removals."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from p2pfs.store.blocks.space import Space
 
 
 class Recount:
-    """Makes the figures of a `Space` exact. One at a time runs."""
+    """Makes the counters of a `Space` exact. Only one count runs at a time."""
 
     def __init__(
         self, space: Space, changes: BlockLocks, sizes: Callable[[int], Iterable[int]],
         filled: Callable[[], Container[int]] = lambda: range(SHARDS),
     ) -> None:
-        """`sizes` are those of the blocks in a shard, in bytes, as a look into its folder finds them.
+        """`sizes` lists a shard's directory and yields its block sizes in bytes.
 
-        `filled` are the shards that may have blocks now.
+        `filled` returns the shards that may currently have blocks.
         """
         self._space = space
         self._changes = changes
@@ -30,11 +30,11 @@ class Recount:
         self._is_over = False
 
     def stop(self) -> None:
-        """End a count that runs, and begin none any more: on a large disk it may take minutes."""
+        """Interrupt a running count and prevent new ones. A count can take minutes on a large disk."""
         self._is_over = True
 
     def run(self) -> None:
-        """Count. Raises what `sizes` raises, and Interrupted after `stop`."""
+        """Count all shards. Propagates errors from `sizes`, and raises Interrupted after `stop`."""
         with self._counting:
             self._count()
 
@@ -46,8 +46,8 @@ class Recount:
 
     def _count(self) -> None:
         self._space.begin_count()
-        # One look finds the folders that are there: a small store has few, and each look into one that is not costs.
-        # The marks come first, so that a shard which got its first block since is looked at.
+        # One listing finds the existing shard directories: a small store has few, and probing each missing one is
+        # costly. Take the marks first, so that a shard that gets its first block in between is still scanned.
         marks = [self._changes.mark(shard) for shard in range(SHARDS)]
         filled = self._filled()
         for shard, mark in enumerate(marks):
@@ -60,7 +60,7 @@ class Recount:
         self._space.end_count()
 
     def _count_shard(self, shard: int) -> bool:
-        """False when the shard changed meanwhile."""
+        """Count one shard. Return False if it changed during the count."""
         mark = self._changes.mark(shard)
         blocks = size = 0
         for found in self._sizes(shard):

@@ -1,6 +1,6 @@
-"""Two files that have bytes in common take room for them once, where the file system can do that: XFS, Btrfs.
+"""Shares data between files with reflinks, on file systems that support them (XFS, Btrfs).
 
-Whoever changes one of the files later gets room of its own for that part; the other one keeps what it had.
+Shared ranges are copy-on-write: a later change to one file does not affect the other.
 """
 
 from __future__ import annotations
@@ -17,27 +17,27 @@ from p2pfs.core.protocol.wire import MAX_SMALL
 _FICLONERANGE = 0x4020940D  # ioctl_ficlonerange(2)
 _RANGE = struct.Struct("=qQQQ")
 ALIGNED = 4096
-"""Where a shared part may begin; what is smaller than MAX_SMALL is copied as fast."""
+"""The required alignment of a shared range. Ranges up to MAX_SMALL are not shared, since copying is as fast."""
 SETTLED_NS = 10**9
-"""Two writes so soon after each other may leave a file with the same times."""
+"""Two writes within this interval may leave a file with the same timestamps."""
 
 
 def may_share(offset: int, size: int) -> bool:
-    """Is it worth a try?"""
+    """Return whether a range is aligned and large enough to try a reflink."""
     return size > MAX_SMALL and offset % ALIGNED == 0
 
 
 def share(source: int, offset: int, size: int, target: int, at: int) -> bool:
-    """Have a part of one open file in another one. False where that does not go: then nothing was changed."""
+    """Reflink a range of one open file into another. Return False, with nothing changed, if that is not possible."""
     try:
         fcntl.ioctl(target, _FICLONERANGE, _RANGE.pack(source, offset, size, at))
-    except OSError:  # another file system, one that cannot, or a part that is not as it wants it
+    except OSError:  # different file systems, no reflink support, or an unsuitable range
         return False
     return True
 
 
 class Clone:
-    """A new file that shares its bytes with a part of somebody's file. It stays as it is when he changes his."""
+    """A new file that shares a range of a user's file. Later changes to that file do not affect it."""
 
     def __init__(self, path: str, fd: int, source: int, offset: int) -> None:
         self.path = path
@@ -46,10 +46,11 @@ class Clone:
         self._offset = offset
 
     def read(self, view: memoryview, read: Callable[[int, int, memoryview], None]) -> None:
-        """Its bytes, by a function that fills a view from a file's offset.
+        """Read the clone's data with `read`, a function that fills a view from an offset in a file.
 
-        They are read from the source, whose pages are mostly in memory: its own are on the disk. That is as good while
-        the source has its times: each write sets them, and one by a mapping, too, for the clone made its pages clean.
+        The source is preferred because its pages are usually cached, while the clone's are only on disk. This is safe
+        while the source's timestamps are unchanged. Every write updates them, even through a mapping, because cloning
+        left the pages clean.
         """
         before = os.fstat(self._source)
         if time.time_ns() - max(before.st_mtime_ns, before.st_ctime_ns) > SETTLED_NS:
@@ -60,26 +61,26 @@ class Clone:
         read(self.fd, 0, view)
 
     def drop(self) -> None:
-        """Leave nothing of it, unless somebody has taken it over."""
+        """Close and delete the clone, unless `take_over` was called."""
         if self.fd >= 0:
             os.close(self.fd)
             with contextlib.suppress(OSError):
                 os.unlink(self.path)
 
     def take_over(self) -> int:
-        """Its descriptor, for who gives it a name."""
+        """Return the descriptor and pass ownership of the file to the caller."""
         fd, self.fd = self.fd, -1
         return fd
 
 
 class Reflinks:
-    """Makes clones below a folder, and remembers which disks share nothing with it. Safe to use from all threads."""
+    """Creates clones, and remembers the devices from which the store cannot reflink. Thread-safe."""
 
     def __init__(self) -> None:
         self._apart: set[int] = set()
 
     def clone(self, source: int, offset: int, size: int, path: str) -> Clone | None:
-        """A part of an open file as a new read-only file; None where nothing can be shared. Raises OSError."""
+        """Clone a range of an open file into a new read-only file, or return None if not possible. Raises OSError."""
         if not may_share(offset, size) or (disk := os.fstat(source).st_dev) in self._apart:
             return None
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o440)
@@ -87,6 +88,6 @@ class Reflinks:
         if share(source, offset, size, clone.fd, 0):
             return clone
         clone.drop()
-        if offset == 0:  # the end of a file may be refused for its length alone
+        if offset == 0:  # a file's last range may be rejected only because of its length
             self._apart.add(disk)
         return None

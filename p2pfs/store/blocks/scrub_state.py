@@ -1,13 +1,13 @@
-"""The file `scrub` of a data directory: when each shard was last read and hashed as a whole.
+"""Reads and writes the `scrub` file, which records when each shard was last fully verified.
 
-    p2pfs scrub 1                 what this is, and the version of its form
+    p2pfs scrub 1                 file type and format version
     saved 1750000300              Unix time of writing
-    000 1750000000                for each shard when its last complete verification began; 0: unknown
+    000 1750000000                for each shard, the start of its last complete verification; 0 if unknown
     ...
     fff 1749990000
-    xxh3 d8a0c2f7e1b35940         over all bytes before this line
+    xxh3 d8a0c2f7e1b35940         checksum of all bytes before this line
 
-Nothing depends on it but which blocks are read again first: a lost one costs work, no more.
+The file only determines which blocks are scrubbed first, so losing it costs nothing but extra work.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ _MAX_BYTES = 256 * 1024
 
 
 class ScrubTimes(NamedTuple):
-    """What is known about the shards of a disk. Times are whole Unix seconds."""
+    """The scrub state of a disk's shards. Times are whole Unix seconds."""
 
     begun: tuple[int, ...]
-    """For each shard when its last complete verification began; 0: unknown."""
+    """For each shard, the start of its last complete verification, or 0 if unknown."""
     saved_at: int
     problem: str = ""
-    """Why the file could not be used; empty when it could, or when there was none."""
+    """Why the file could not be used. Empty if it was usable or absent."""
 
 
 def load(data_dir: str | os.PathLike[str]) -> ScrubTimes:
-    """What the file says. Without a usable one, every shard counts as verified when the data directory was made.
+    """Load the scrub state. Without a usable file, every shard counts as verified when the data directory was created.
 
-    (No block is older than that, and each one was hashed when it was written.)
+    No block is older than that, and each was hashed when it was written.
     """
     path = os.path.join(data_dir, FILE)
     problem = ""
@@ -59,7 +59,7 @@ def load(data_dir: str | os.PathLike[str]) -> ScrubTimes:
 
 
 def save(data_dir: str | os.PathLike[str], begun: Sequence[int], saved_at: int) -> None:
-    """Replace the file, durably. Raises NoSpace, Busy, Refused; the old one is there then."""
+    """Replace the file durably. Raises NoSpace, Busy or Refused, in which case the old file remains."""
     rows = [b"%s %d\n" % (name.encode(), time) for name, time in zip(layout.SHARD_FOLDERS, begun, strict=True)]
     text = b"%s\nsaved %d\n" % (_HEAD, saved_at) + b"".join(rows)
     write_atomically(os.path.join(data_dir, FILE), text + _checksum(text))

@@ -1,8 +1,8 @@
-"""How much is stored, and whether more may be: every byte is reserved before it is written.
+"""Tracks disk usage and enforces its limits by reserving every byte before it is written.
 
-Both limits are hard, whatever number of threads writes: `max_size` bounds the bytes of all blocks,
-`reserve_free` is what stays free on the file system (inodes are looked at too). What others write to the same
-file system between the check and the write cannot be excluded.
+Both limits hold for any number of writing threads. `max_size` caps the total size of all blocks, and `reserve_free` is
+the space to leave free on the file system. Free inodes are checked too. Other writers to the same file system can still
+use up space between the check and the write.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from p2pfs.store.blocks.base import Usage
 from p2pfs.store.datadir import sync_folder, write_atomically
 
 USAGE_FILE = "usage"
-"""Written by a clean stop. A start renames it to `usage.old`: those figures are no longer to be relied on."""
+"""Written on a clean shutdown. Startup renames it to `usage.old`, which marks its figures as no longer exact."""
 
 
 class Space:
-    """The figures of one data directory. Thread-safe; the lock is never held during disk I/O."""
+    """The usage counters of one data directory. Thread-safe; the lock is never held during disk I/O."""
 
     def __init__(self, data_dir: str, max_size: int | None, reserve_free: int, is_new: bool) -> None:
-        """`is_new`: there are no blocks yet. Sizes in bytes; max_size None for no limit. Raises OSError."""
+        """`is_new` means there are no blocks yet. Sizes are bytes; `max_size` None is unlimited. Raises OSError."""
         self._data_dir = data_dir
         self._max_size = max_size
         self._reserve_free = reserve_free
@@ -38,22 +38,22 @@ class Space:
         self._blocks, self._bytes, self._is_exact = _load(os.path.join(data_dir, USAGE_FILE), is_new)
 
     def usage(self) -> Usage:
-        """Blocks and bytes that are stored; reserved ones are not."""
+        """Return the stored blocks and bytes, excluding reservations."""
         with self._lock:
             return Usage(self._blocks, self._bytes, self._is_exact)
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
-        """Other limits for the reservations to come."""
+        """Change the limits for future reservations."""
         with self._lock:
             self._max_size, self._reserve_free = max_size, reserve_free
 
     @property
     def needs_count(self) -> bool:
-        """A limit depends on figures that are not known: count before the next reservation."""
+        """Whether a count must precede the next reservation, because `max_size` is set and the usage is not exact."""
         return self._max_size is not None and not self._is_exact
 
     def free_bytes(self) -> int:
-        """Bytes that may still be reserved. Raises OSError."""
+        """Return how many bytes can still be reserved. Raises OSError."""
         free = os.statvfs(self._data_dir)
         with self._lock:
             left = free.f_bavail * free.f_frsize - self._reserved_disk_bytes - self._reserve_free
@@ -62,7 +62,7 @@ class Space:
         return max(0, left)
 
     def reserve(self, size: int) -> None:
-        """Promise room for one more block of that size; `keep` or `release` must follow. Raises NoSpace."""
+        """Reserve space for one block. The caller must then call `keep` or `release`. Raises NoSpace."""
         disk_bytes = _on_disk(size)
         with self._lock:
             used = self._bytes + self._reserved_bytes
@@ -75,8 +75,8 @@ class Space:
             self._reserved_disk_bytes += disk_bytes
             self._reserved_files += 1
             reserved_bytes, reserved_files = self._reserved_disk_bytes, self._reserved_files
-        # Asked after reserving: what another thread has written is then either in `free` or still in
-        # `reserved`. Two threads may so both be refused the last place; neither can exceed the limit.
+        # Query the disk after reserving, so that another thread's write shows either in `free` or in the reservations.
+        # Two threads may then both be denied the last of the space, but neither can exceed the limit.
         try:
             free = os.statvfs(self._data_dir)
             self._check_disk(free, size, reserved_bytes, reserved_files)
@@ -98,18 +98,18 @@ class Space:
             _refuse(f"no room for a file: {free.f_favail} inodes are free on the disk of {self._data_dir}")
 
     def release(self, size: int) -> None:
-        """The block that room was reserved for was not written."""
+        """Cancel the reservation of a block that was not written."""
         with self._lock:
             self._unreserve(size)
 
     def keep(self, shard: int, size: int) -> None:
-        """The block that room was reserved for is there."""
+        """Turn the reservation of a written block into usage."""
         with self._lock:
             self._unreserve(size)
             self._change(shard, 1, size)
 
     def remove(self, shard: int, size: int) -> None:
-        """A block of that size is gone."""
+        """Subtract a removed block from the usage."""
         with self._lock:
             self._change(shard, -1, -size)
 
@@ -119,25 +119,24 @@ class Space:
         self._reserved_files -= 1
 
     def _change(self, shard: int, blocks: int, size: int) -> None:
-        # Not below zero: a file may have been damaged, or removed by hand, since it was counted.
+        # Clamp at zero: a file may have been damaged or removed by hand since it was counted.
         self._blocks = max(0, self._blocks + blocks)
         self._bytes = max(0, self._bytes + size)
         if self._counted_shards is not None and shard < self._counted_shards:
             self._counted_blocks += blocks
             self._counted_bytes += size
 
-    # --- counting: shard by shard, beside changes ------------------------------------------------------
+    # --- recount: shard by shard, concurrently with changes --------------------------------------------
 
     def begin_count(self) -> None:
-        """Begin at shard 0."""
+        """Start a recount at shard 0."""
         with self._lock:
             self._counted_shards = self._counted_blocks = self._counted_bytes = 0
 
     def count_shard(self, shard: int, blocks: int, size: int, is_unchanged: Callable[[], bool]) -> bool:
-        """What was found in the next shard. False, and nothing counted, when the shard changed meanwhile.
+        """Add the totals of the next shard. Return False, adding nothing, if the shard changed during its scan.
 
-        From here on, changes in this shard are followed; `is_unchanged` is asked under the lock, so none is
-        lost.
+        Later changes in this shard are tracked. `is_unchanged` is called under the lock, so no change is lost.
         """
         with self._lock:
             if not is_unchanged():
@@ -148,14 +147,14 @@ class Space:
             return True
 
     def end_count(self) -> None:
-        """All shards are counted: from now on the figures are exact."""
+        """Adopt the recounted totals and mark them as exact."""
         with self._lock:
             self._blocks, self._bytes = self._counted_blocks, self._counted_bytes
             self._is_exact = True
             self._counted_shards = None
 
     def save(self) -> None:
-        """At a clean stop: keep the figures for the next start. Raises NoSpace, Busy, Refused."""
+        """Save the counters for the next start, on a clean shutdown. Raises NoSpace, Busy, Refused."""
         if self._is_exact:
             text = b"%d blocks\n%d bytes\n" % (self._blocks, self._bytes)
             write_atomically(os.path.join(self._data_dir, USAGE_FILE), text)
@@ -166,7 +165,7 @@ def _refuse(text: str) -> NoReturn:
 
 
 def _on_disk(size: int) -> int:
-    """Bytes that a file takes, in blocks of 4 KiB, with one for its place in the folder."""
+    """Estimate a file's disk usage: its size rounded up to 4 KiB, plus 4 KiB for its directory entry."""
     return -(-size // 4096) * 4096 + 4096
 
 
@@ -175,7 +174,7 @@ def _load(path: str, is_new: bool) -> tuple[int, int, bool]:
         return 0, 0, True
     with contextlib.suppress(FileNotFoundError):
         figures = _parse(path)
-        # A rename needs no room, so a full disk cannot keep a node from starting.
+        # A rename needs no free space, so a full disk cannot prevent startup.
         os.rename(path, f"{path}.old")
         sync_folder(os.path.dirname(path))
         if figures:

@@ -1,8 +1,8 @@
-"""Many small blocks are durable once one log has them: to sync a file and a folder for each would take far longer.
+"""A write-ahead log that makes a batch of small blocks durable with one sync instead of two per block.
 
-Their own files are written without a sync. When a log is full the file system is synced as a whole, beside all other
-work, and the log goes. What a crash leaves of logs is put again by the next start. Where the file system
-cannot be synced as a whole (`files.has_full_sync`) no log is written.
+The blocks' own files are written without a sync. When a log is full, a background thread syncs the whole file system
+and deletes the log. Logs left by a crash are replayed at the next start. No log is written where the whole file system
+cannot be synced (see `datadir.has_full_sync`).
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from p2pfs.store.datadir import make_folder, sync_file_system, sync_folder
 log = logging.getLogger(__name__)
 
 MIN_BLOCKS = 2
-"""A block that comes alone gains too little: its bytes would be written twice."""
+"""Logging a single block gains too little to justify writing its bytes twice."""
 MAX_BYTES = 16 * 1024 * 1024
-"""Of a log. There are two at most: one is written, and the one before it is about to go."""
+"""The size limit of a log. At most two exist: the active one, and the previous one until it is deleted."""
 _HEAD = struct.Struct(">BI")
-"""Lengths of a record's multihash and of its data, which follow."""
+"""The record header: the lengths of the multihash and the data that follow it."""
 Block = tuple[Multihash, memoryview]
 
 
 class WriteAheadLog:
-    """The logs of a store, in a folder of their own."""
+    """The log files of a store, in their own directory."""
 
     def __init__(self, folder: str, blocks: str) -> None:
-        """`blocks`: where the blocks' own files are. Raises OSError."""
+        """`blocks` is the directory of the block files. Raises OSError."""
         self._folder = folder
         self._blocks = blocks
         self._lock = threading.Lock()
@@ -41,27 +41,27 @@ class WriteAheadLog:
         make_folder(folder)
         self._number = max(self._numbers(), default=0)
         self.is_left = self._number > 0
-        """Something is there of an earlier process."""
+        """Whether an earlier process left logs to replay."""
 
     def _numbers(self) -> list[int]:
         return sorted(int(name) for name in os.listdir(self._folder) if name.isdigit())
 
     def left(self) -> Iterator[Block]:
-        """What a crash left, whole blocks only."""
+        """Yield the intact blocks from the logs that a crash left."""
         for number in self._numbers():
             with open(self._path(number), "rb") as file:
                 yield from _records(memoryview(file.read()))
 
     def clear(self) -> None:
-        """Everything is durable elsewhere. Raises OSError."""
+        """Delete all logs. Their blocks must already be durable elsewhere. Raises OSError."""
         for number in self._numbers():
             os.unlink(self._path(number))
 
     @contextlib.contextmanager
     def holding(self, blocks: Iterable[Block]) -> Iterator[bool]:
-        """Make blocks durable; their own files have to be written before the caller leaves the `with`.
+        """Make blocks durable in the log. The caller must write their files before leaving the `with` block.
 
-        False when that is not possible here and now, so that each needs its own sync.
+        Yields False if the log cannot take them now, in which case each block needs its own sync.
         """
         pieces: list[bytes | memoryview] = []
         for block, data in blocks:
@@ -85,12 +85,12 @@ class WriteAheadLog:
             except OSError as error:
                 log.warning("small blocks are synced one by one: %s: %s", self._folder, error)
                 if self._log is not None:
-                    self._log.size = MAX_BYTES  # nothing may follow what is broken
+                    self._log.size = MAX_BYTES  # never append after a broken record
                 return None
             return self._log
 
     def _begin(self) -> None:
-        """Another log; the one before goes."""
+        """Start a new log and retire the previous one in the background."""
         before, self._log = self._log, None
         if before is not None:
             self._ending = threading.Thread(target=self._end, args=(before,), name="recent", daemon=True)
@@ -111,7 +111,7 @@ class WriteAheadLog:
         return os.path.join(self._folder, str(number))
 
     def close(self) -> None:
-        """Have all blocks durable without a log."""
+        """Sync the block files and delete the logs."""
         with self._lock:
             if self._ending is not None:
                 self._ending.join()
@@ -121,7 +121,7 @@ class WriteAheadLog:
 
 
 class _Log:
-    """A file that only grows. It has to stay while somebody still writes the files of what it holds."""
+    """An append-only log file. It must be kept until the files of all its blocks have been written."""
 
     def __init__(self, path: str) -> None:
         """Raises OSError."""
@@ -132,7 +132,7 @@ class _Log:
         self._left = threading.Condition()
 
     def add(self, body: bytes) -> None:
-        """Make it durable; whoever does so has to `leave`. Raises OSError."""
+        """Append records durably. The caller must call `leave` afterwards. Raises OSError."""
         self.size += len(body)
         if os.write(self._fd, body) < len(body):
             raise OSError("the disk took a part only")
@@ -141,20 +141,20 @@ class _Log:
             self._writers += 1
 
     def leave(self) -> None:
-        """All that was added has its own files."""
+        """Signal that the block files for one `add` have been written."""
         with self._left:
             self._writers -= 1
             self._left.notify_all()
 
     def close(self) -> None:
-        """Wait until all have left."""
+        """Wait for all writers to `leave`, then close the file."""
         with self._left:
             self._left.wait_for(lambda: not self._writers)
         os.close(self._fd)
 
 
 def _records(view: memoryview) -> Iterator[Block]:
-    """Up to the first that was not written as a whole: a loss of power may leave zeros there, or anything."""
+    """Yield records up to the first incomplete one, where a power loss may have left zeros or garbage."""
     at = 0
     while at + _HEAD.size <= len(view):
         name_bytes, data_bytes = _HEAD.unpack_from(view, at)
