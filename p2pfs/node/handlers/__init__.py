@@ -1,1 +1,1 @@
-"""Answers requests: a function a verb, and what these functions work with."""
+"""Request handlers: one function for each wire verb, and the services they use."""

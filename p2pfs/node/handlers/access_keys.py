@@ -1,4 +1,4 @@
-"""Access keys for the S3 door: rows of the ledger, in which the secrets are sealed by the cluster's own."""
+"""Manages S3 access keys, which are ledger rows whose secrets are encrypted under the cluster secret."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _MOST = 1000
 
 
 def keys(services: Services, session: Session, line: Line) -> None:
-    """KEYS: `do` is `new`, `list` or `remove`."""
+    """KEYS: create, list or remove access keys; `do` is `new`, `list` or `remove`."""
     wish = wire.parse_json(session.body(), dict)
     do = {"new": _new, "list": _list, "remove": _remove}.get(str(wish.get("do")))
     if do is None:
@@ -41,7 +41,7 @@ def keys(services: Services, session: Session, line: Line) -> None:
 
 
 def signer(services: Services, session: Session, line: Line) -> None:
-    """SIGNER: what an access key may, and its secret, for a door that has to check a signature."""
+    """SIGNER: return an access key's permissions and secret to a gateway that has to verify a signature."""
     name = str(wire.parse_json(session.body(), dict).get("access_key"))
     services.proposer.refresh()
     row = services.keeping.read(lambda reader: reader.row(RowKey(KIND, "", name)))
@@ -51,7 +51,7 @@ def signer(services: Services, session: Session, line: Line) -> None:
 
 
 def unusable_keys(services: Services) -> list[str]:
-    """The access keys whose secrets this node cannot decrypt, as far as its ledger can be read now."""
+    """Return the access keys whose secrets this node cannot decrypt; none if the ledger is not readable now."""
     def is_unusable(row: Row) -> bool:
         with contextlib.suppress(errors.Refused):
             return not _open(services, row)
@@ -64,7 +64,7 @@ def unusable_keys(services: Services) -> list[str]:
 
 
 def reencrypted(services: Services, row: Row) -> Row:
-    """An access key from a backup, as this cluster stores it. Raises Refused if its secret cannot be decrypted."""
+    """Re-encrypt an access key from a backup for this cluster. Raises Refused if it is invalid or undecryptable."""
     value, name = json.loads(row.value or "{}"), row.place.key
     if value["role"] not in ROLES or not _ACCESS.fullmatch(name):
         raise errors.Refused("its name or role is invalid")
@@ -127,7 +127,7 @@ def _shown(row: Row) -> dict[str, Any]:
 
 
 def _seal(services: Services, name: str, secret: str) -> str:
-    """Members whose authority is the operator's have no secret in common: there the ledger has it as it is."""
+    """Encrypt a secret key. With an operator's own CA the members share no secret, so it is stored in plain text."""
     if not services.identity.sealing_keys:
         return OPEN + secret
     nonce = os.urandom(_NONCE_BYTES)

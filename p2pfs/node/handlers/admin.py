@@ -1,4 +1,4 @@
-"""Handlers of the verbs for who looks after the cluster: AUDIT, SCRUB, GC, DRAIN, FORGET, REVOKE (docs/PROTOCOL.md)."""
+"""Handles the operator requests AUDIT, SCRUB, GC, DRAIN, FORGET and REVOKE (docs/PROTOCOL.md)."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ from p2pfs.node.repair.resync_queue import NOTHING, Amount
 from p2pfs.node.transfer.progress import Work, reporting
 
 DRAINING = "draining"
-"""Key in the catalog's notes: `yes` while this node gives its shards away, so that a restart goes on with it."""
+"""Key in the catalog's notes. Its value is `yes` while this node drains, so that a restart resumes the drain."""
 STEP_S = 0.2
 HAND_OVER_S = 2.0
-"""Between two questions to all whether they know the pins of a node that is to leave."""
+"""Interval between checks that the other members have the pins of a draining node."""
 CHECK_S = 1.0
 
 
 def read_flags(body: bytes, *known: str) -> dict[str, bool]:
-    """The JSON body of these verbs: flags, false when absent. Raises UsageError, ProtocolError."""
+    """Parse a JSON body of boolean flags; an absent flag is false. Raises UsageError, ProtocolError."""
     given = wire.parse_json(body, dict)
     for key, value in given.items():
         if key not in known or not isinstance(value, bool):
@@ -34,25 +34,25 @@ def read_flags(body: bytes, *known: str) -> dict[str, bool]:
 
 
 class Waiting(Work):
-    """Somebody waits for the audit; a client that goes away ends the waiting, not the audit."""
+    """Waits for the audit on behalf of a client. A disconnect ends the wait, but not the audit."""
 
     def __init__(self, services: Services) -> None:
         super().__init__()
         self._audit = services.audit
 
     def for_pass(self, request: AuditRequest) -> None:
-        """Until that pass is over."""
+        """Block until the requested audit pass has finished."""
         while not request.done.wait(STEP_S):
             self.check()
 
     def for_repair(self) -> None:
-        """Until all that can be fetched for now is here."""
+        """Block until resync has fetched everything it currently can."""
         while not self._audit.repair.is_idle:
             green.sleep(STEP_S)
             self.check()
 
     def progress(self) -> dict[str, Any]:
-        """What a PART says."""
+        """Return the body of a progress PART."""
         audit = self._audit
         return {
             "phase": audit.phase or "repair", "done": audit.done, "total": audit.total,
@@ -61,7 +61,7 @@ class Waiting(Work):
 
 
 def audit(services: Services, session: Session, line: Line) -> None:
-    """AUDIT: a pass now; with `wait`, until what it found is mended as far as it can be."""
+    """AUDIT: start a pass now. With `wait`, respond once its findings are repaired as far as possible."""
     is_waiting = read_flags(session.body(), "wait")["wait"]
     audit, repair = services.audit, services.audit.repair
     before = Amount(repair.fetched_blocks, repair.fetched_bytes)
@@ -72,7 +72,7 @@ def audit(services: Services, session: Session, line: Line) -> None:
         with reporting(session, waiting.progress, waiting.fail):
             waiting.for_pass(request)
             waiting.for_repair()
-            # Once more: what was fetched here may be given up elsewhere, and the other way round.
+            # Run a second pass: a block fetched here may now be dropped elsewhere, and vice versa.
             again = audit.run(is_walk=False)
             waiting.for_pass(again)
             waiting.for_repair()
@@ -87,9 +87,9 @@ def audit(services: Services, session: Session, line: Line) -> None:
 
 
 def scrub(services: Services, session: Session, line: Line) -> None:
-    """SCRUB: read and hash every block of this node now; only with `wait` is the answer what came of it.
+    """SCRUB: read and hash every block on this node now.
 
-    A client that goes away does not end it.
+    The response has the final result only with `wait`. A client disconnect does not stop the scrub.
     """
     is_waiting = read_flags(session.body(), "wait")["wait"]
     run = services.scrub.run_now()
@@ -102,7 +102,7 @@ def scrub(services: Services, session: Session, line: Line) -> None:
 
 
 def gc(services: Services, session: Session, line: Line) -> None:
-    """GC: a pass for the sake of what it collects."""
+    """GC: run audit passes until garbage collection is complete, and report what was collected."""
     is_dry = read_flags(session.body(), "dry_run")["dry_run"]
     waiting = Waiting(services)
     collected = NOTHING
@@ -122,7 +122,7 @@ def gc(services: Services, session: Session, line: Line) -> None:
 
 
 def drain(services: Services, session: Session, line: Line) -> None:
-    """DRAIN: others take over this node's shards; with `wait`, until they hold all that was here."""
+    """DRAIN: hand this node's shards over to the others. With `wait`, respond once they hold all of its data."""
     flags = read_flags(session.body(), "wait", "cancel")
     membership, pinning = services.cluster.membership, services.pinning
     is_wanted = not flags["cancel"]
@@ -135,7 +135,7 @@ def drain(services: Services, session: Session, line: Line) -> None:
     if flags["wait"]:
         waiting = Waiting(services)
         with reporting(session, lambda: _left(services), waiting.fail):
-            # The look that ends the wait is the answer: in a cluster at work, the next one may meet a store on its way.
+            # Respond with the check that ended the wait: in a busy cluster, another one might see a store in flight.
             while answer["is_draining"] and not answer["is_drained"]:
                 green.sleep(HAND_OVER_S if services.audit.is_drained else STEP_S)
                 waiting.check()
@@ -144,7 +144,7 @@ def drain(services: Services, session: Session, line: Line) -> None:
 
 
 def _look(services: Services) -> dict[str, Any]:
-    """How far the drain is. What is left counts as of the moment that `is_drained` judges, before it asks others."""
+    """Return the drain's progress. The remainder is sampled when `is_drained` starts, before it queries peers."""
     left = _left(services)
     is_over = is_drained(services)
     is_draining = services.cluster.membership.me.drains
@@ -155,9 +155,10 @@ def _look(services: Services) -> dict[str, Any]:
 
 
 def is_drained(services: Services) -> bool:
-    """All that this node holds is elsewhere, too: blocks with their owners, and pins with as many as a store asks for.
+    """Report whether this node can leave the cluster.
 
-    And it is no voter. Asks the others, for some seconds at most.
+    That requires its blocks to be on their owners, its pins to be on a write quorum of other nodes, and the node not to
+    be a voter. Queries the peers, which takes a few seconds at most.
     """
     copies = services.cluster.limited(services.config.cluster.write_quorum)
     return services.audit.is_drained and not _is_voter(services) and services.anti_entropy.is_known_elsewhere(copies)
@@ -168,7 +169,7 @@ def _is_voter(services: Services) -> bool:
 
 
 def await_drained(services: Services, seconds: float) -> bool:
-    """Does `is_drained` come true within about that time? False at once for a node that does not drain."""
+    """Wait about `seconds` for `is_drained`. Returns False immediately if the node is not draining."""
     end = time.monotonic() + seconds
     while services.cluster.membership.me.drains and time.monotonic() < end:
         if is_drained(services):
@@ -183,7 +184,7 @@ def _left(services: Services) -> dict[str, Any]:
 
 
 def _waits_for(services: Services) -> str:
-    """Who does not hold yet what this node is to leave, and why."""
+    """Describe what the drain is waiting for, such as members that do not hold its blocks yet, and why."""
     audit, cluster = services.audit, services.cluster
     if audit.is_drained:
         return "the leader to remove it from the voters" if _is_voter(services) else "others to know all pins"
@@ -201,7 +202,7 @@ def _waits_for(services: Services) -> str:
 
 
 def require_others(services: Services) -> None:
-    """Raise TooFewNodes when the others could not hold as many copies as there should be."""
+    """Raise TooFewNodes if the remaining members could not hold the configured number of replicas."""
     cluster = services.cluster
     others = [
         member.name for member in cluster.members()
@@ -216,14 +217,14 @@ def require_others(services: Services) -> None:
 
 
 def forget(services: Services, session: Session, line: Line) -> None:
-    """FORGET: strike a dead member, on every node."""
+    """FORGET: remove a dead member from the membership table of every node."""
     member = find_member(services, line.args[0])
     services.gossip.forget(member.id)
     session.reply(wire.dump_json({"id": member.id, "name": member.name}))
 
 
 def find_member(services: Services, text: str) -> Member:
-    """The member of that id or name. Raises NotFound, UsageError when several have the name."""
+    """Return the member with this ID or name. Raises NotFound, or UsageError if the name is ambiguous."""
     found = _called(services, text)
     if not found:
         names = ", ".join(member.name for member in services.cluster.members())
@@ -247,7 +248,7 @@ def _several(text: str, found: list[Member]) -> errors.UsageError:
 
 
 def revoke(services: Services, session: Session, line: Line) -> None:
-    """REVOKE: in force here before the answer, and on each member that is not named in it."""
+    """REVOKE: revoke an ID. By the time of the response, it is in force here and on every member not in `untold`."""
     cluster = services.cluster
     id, name = _who(services, line.args[0])
     if id == cluster.id:
@@ -260,7 +261,7 @@ def revoke(services: Services, session: Session, line: Line) -> None:
 
 
 def _who(services: Services, text: str) -> tuple[str, str]:
-    """Id and name of a member, or the id of anybody. Raises NotFound, UsageError when several have the name."""
+    """Resolve a member, or any other ID, to (ID, name). Raises NotFound, or UsageError if the name is ambiguous."""
     found = _called(services, text)
     if len(found) > 1:
         raise _several(text, found)

@@ -1,4 +1,4 @@
-"""DUMP and LOAD: the metadata of buckets goes into a backup, and comes back. The client moves the blocks."""
+"""Handles DUMP and LOAD, which export and import bucket metadata for backups. The client transfers the blocks."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
-    """DUMP: buckets, access keys, objects and versions as of one moment, in the format of `core.meta.ledger_dump`."""
+    """DUMP: stream a snapshot of buckets, access keys, objects and versions in the `core.meta.ledger_dump` format."""
     header = {"source": "export", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     try:
         services.proposer.sync()
         services.proposer.refresh()
-    except errors.Unreachable as error:  # metadata is lost, or a majority is away: export what this node has
+    except errors.Unreachable as error:  # metadata is lost, or there is no quorum: export what this node has
         header["warning"] = str(error)
     session.part(ledger_dump.header_line(**header))
     digest = 0
@@ -56,7 +56,7 @@ def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
 
 
 def load(services: Services, session: Session, line: Line) -> None:
-    """LOAD: merge rows of a backup into the ledger; the outcome of each."""
+    """LOAD: merge rows from a backup into the ledger, and return the outcome for each row."""
     rows, history, force, is_partial = parse_load(session.body())
     services.ledger.prepare_import()
     items = [Item(row) for row in rows]
@@ -65,7 +65,7 @@ def load(services: Services, session: Session, line: Line) -> None:
 
 
 def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
-    """`rows`, `displaced`, `force` and `partial` of a LOAD. Raises ProtocolError, Malformed."""
+    """Return `rows`, `displaced`, `force` and `partial` from a LOAD body. Raises ProtocolError, Malformed."""
     request = wire.parse_json(body, dict)
     found, force, is_partial = request.get("rows"), request.get("force", False), request.get("partial", True)
     if not isinstance(found, list) or not isinstance(force, bool) or not isinstance(is_partial, bool):
@@ -81,7 +81,7 @@ def parse_load(body: bytes) -> tuple[list[Row], str, bool, bool]:
 
 
 def displaced_history(request: dict[str, Any]) -> str:
-    """The history for what a request displaces. Raises ProtocolError."""
+    """Return the name of the history under which the request's displaced rows are kept. Raises ProtocolError."""
     name = request.get("displaced")
     if not isinstance(name, str) or not re.fullmatch(f"{restore.DISPLACED}[0-9a-f]{{8}}", name):
         raise errors.ProtocolError(f"displaced is {restore.DISPLACED} and 8 hex digits")

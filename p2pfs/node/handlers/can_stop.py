@@ -1,4 +1,4 @@
-"""Handler of CANSTOP: would anything be missed while this node is off? (docs/PROTOCOL.md)."""
+"""Handles CANSTOP, which checks whether anything would be unavailable while this node is down (docs/PROTOCOL.md)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.progress import reporting
 
 NAMED = 100
-"""Pins that an answer names."""
+"""Maximum number of pins listed in a response."""
 
 
 def can_stop(services: Services, session: Session, line: Line) -> None:
-    """CANSTOP: asks the others about every wanted block that is here, and about their ledgers."""
+    """CANSTOP: query the peers about every live block on this node, and about the state of their ledgers."""
     read_flags(session.body())
     cluster = services.cluster
     waiting = Waiting(services)

@@ -1,4 +1,4 @@
-"""Handler of ROOM: what is used and free, and what removed files still hold."""
+"""Handles ROOM, which reports used space, free space, and the space that removed files still occupy."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from p2pfs.node.handlers.stats import ask_all, is_about_all
 
 
 class CapacityHandler(NamedTuple):
-    """Of one node, in bytes."""
+    """The disk usage of one node, in bytes."""
 
     id: str
     used: int
     free: int
     held: int
-    """Of `used`: what no pin wants any more, as the last walk of all pins found it."""
+    """The part of `used` that no pin references any more, as of the last walk of all pins."""
 
     @classmethod
     def parse(cls, body: bytes) -> CapacityHandler:
-        """Raises ProtocolError."""
+        """Parse a peer's ROOM response. Raises ProtocolError."""
         row = wire.parse_json(body, dict)
         sizes = [row.get(field) for field in cls._fields[1:]]
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
@@ -34,7 +34,7 @@ class CapacityHandler(NamedTuple):
 
 
 def room(services: Services, session: Session, line: Line) -> None:
-    """ROOM: of this node, or of all members and what they can take together."""
+    """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
     local, cluster = services.local, services.cluster
     ours = CapacityHandler(
         cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes
@@ -67,7 +67,7 @@ def room(services: Services, session: Session, line: Line) -> None:
 
 
 def _until(services: Services) -> float:
-    """When the last of what is removed by now may be collected: wall clock in seconds."""
+    """Return the Unix time at which everything removed so far becomes eligible for garbage collection."""
     pinning, grace_s = services.pinning, services.config.storage.gc_grace
     now_s = pinning.now_ms() / 1000
     last = pinning.run(pinning.catalog.removed_since, int((now_s - grace_s) * 1000), None, 1)

@@ -1,4 +1,4 @@
-"""What is due before a store, an import or a restore is acknowledged: the copies of each block, then the pins."""
+"""Makes a store, import or restore durable before it is acknowledged: first the block replicas, then the pins."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.ingest import Ingest
 
 AT_ONCE = 1024
-"""Blocks that all members are asked about together."""
+"""Number of blocks in one query to all members."""
 
 
 def secure(services: Services, ingest: Ingest, root: CID) -> int:
-    """See to it that every block below a root has as many copies as a store acknowledges; the number of blocks.
+    """Ensure that every block under `root` has a write quorum of replicas, and return the number of blocks.
 
-    For roots whose blocks were not all stored just now. What has too few copies is copied, all of it is made young and
-    part of the ingest. Raises NotFound when a block is on no member that answers; TooFewNodes, NoSpace.
+    This is for roots whose blocks were not all just written. Under-replicated blocks are replicated; every block gets
+    its lease renewed and becomes part of the ingest. Raises NotFound if no reachable member has a block; also
+    TooFewNodes, NoSpace.
     """
     blocks = 0
     cids = (visit.cid for visit in services.reader.walk(root))
@@ -41,7 +42,7 @@ def secure(services: Services, ingest: Ingest, root: CID) -> int:
 
 
 def secure_all(services: Services, ingest: Ingest, roots: list[CID]) -> dict[CID, str]:
-    """As `secure`, for many roots with few requests; those that are incomplete, each with the reason."""
+    """Like `secure`, but batches the requests for many roots. Returns the incomplete roots, each with the reason."""
     incomplete: dict[CID, str] = {}
 
     def below() -> Iterator[tuple[CID, CID]]:
@@ -64,7 +65,7 @@ def secure_all(services: Services, ingest: Ingest, roots: list[CID]) -> dict[CID
 
 
 def _replicate(services: Services, ingest: Ingest, cid: CID, holders: set[str]) -> None:
-    # Copies on members that drain do not count, as in a store: they go with them.
+    # As in a store, replicas on draining members do not count, because those members are leaving.
     copies = len(holders.intersection(services.cluster.ranks(cid.shard)))
     if copies < ingest.quorum:
         _copy(services, ingest, cid)
@@ -73,9 +74,9 @@ def _replicate(services: Services, ingest: Ingest, cid: CID, holders: set[str]) 
 
 
 def renew(services: Services, ingest: Ingest) -> None:
-    """Before pins are made: if it took long, make all of it young once more, and copy what has lost copies meanwhile.
+    """Before pinning a long-running ingest, renew its leases and re-replicate blocks that have lost replicas.
 
-    Raises TooFewNodes when a block is on no member that answers, or cannot get its copies; NoSpace.
+    Raises TooFewNodes if no reachable member has a block or it cannot get enough replicas; also NoSpace.
     """
     ingest.renew(lambda cid: _copy(services, ingest, cid))
     ingest.join()
@@ -96,19 +97,20 @@ def _copy(services: Services, ingest: Ingest, cid: CID) -> None:
 
 
 def make_pins(services: Services, ingest: Ingest, pins: list[Pin], has: Right) -> None:
-    """The catalog records that make all of it visible. Raises TooFewNodes when too few nodes have them durably.
+    """Publish the catalog records that make the content visible.
 
-    `has` is what the caller may: who may not remove may not remove copies either, and pins that are there go on to
-    want as many.
+    `has` holds the caller's rights. A caller who may not remove content may not lower replica counts either, so
+    existing pins then keep theirs.
 
-    Nothing is withdrawn then: a tombstone would remove, too, what others stored before under the same key, and what
-    this node may never have heard of.
+    Raises TooFewNodes if too few nodes stored the records durably. Nothing is rolled back in that case: a tombstone
+    would also remove what others stored earlier under the same key, which this node may never have seen.
     """
     pinning = services.pinning
-    # Stamped now, however long the copies took: who compared with us since then has not seen these (docs/CATALOG.md).
+    # Take the timestamp now, however long replication took: peers that synchronized with this node in the meantime have
+    # not seen these pins (docs/CATALOG.md).
     lowers = Right.ADMINISTER in has
     pins = pinning.over([pin._replace(stamp=pinning.stamp()) for pin in pins], lowers)
-    # From here on somebody may know the pins, whatever fails.
+    # From here on, another node may have the pins even if something fails.
     ingest.keep()
     holders = pinning.publish(pins, ingest.quorum)
     if len(holders) >= ingest.quorum:

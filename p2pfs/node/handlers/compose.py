@@ -1,4 +1,4 @@
-"""COMPOSE: one file out of several that are here, without moving a byte of them."""
+"""Handles COMPOSE, which concatenates stored files into one without copying their data."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ MAX_PARTS = 10_000
 
 
 def compose(services: Services, session: Session, line: Line) -> None:
-    """COMPOSE: only branches are made. Where all parts but the last are whole MiB, it is the CID of the whole file.
+    """COMPOSE: build new branch blocks over the leaves of the parts.
 
-    What it links to has to be kept by others until somebody keeps the new root.
+    If every part but the last is a whole number of MiB, the result is the CID of the whole file. The caller must keep
+    the parts live until something references the new root.
     """
     parts = _read_parts(session.body())
     ingest = new_ingest(services, {})

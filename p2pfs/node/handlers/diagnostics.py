@@ -1,4 +1,4 @@
-"""FACTS: what this node runs on and with, and whom it reaches; the same of all members, gathered in bounded time."""
+"""Handles FACTS, which reports the environment, settings and connectivity of one or all nodes in bounded time."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from p2pfs.store.datadir import TEMP_ENDING
 from p2pfs.version import VERSION
 
 LOOK_S = 3.0
-"""For what a node looks at itself: its disk, its way to each member."""
+"""Timeout for a node's own checks of its disk and of its connection to each member."""
 ASK_S = 8.0
-"""For the answers of all members."""
+"""Timeout for the responses of all members."""
 MAX_BYTES = 256 * 1024
-"""Of one member's answer: a thousand members that it reaches fit."""
+"""Maximum size of one member's response; enough to list a thousand peers."""
 ALIKE = (*SHARED, "storage.max_pins")
-"""Options that all nodes should have alike. None is a secret."""
+"""Options that should be equal on all nodes. None of them is secret."""
 FRESH_S = 2.0
-"""For so long a look at this node serves all who ask: each writes to the disk and knocks at every member."""
+"""How long the local facts are cached. Collecting them writes to the disk and probes every member."""
 _turn = green.Semaphore(1)
 _looking = green.Semaphore(1)
 _last: tuple[float, dict[str, Any]] = (-math.inf, {})
@@ -41,11 +41,11 @@ _of_disk = green.Group("facts-disk")
 
 
 def facts(services: Services, session: Session, line: Line) -> None:
-    """FACTS: this node's own last, those of the others before, if they are wanted."""
+    """FACTS: with `all`, send the other members' facts as parts. This node's facts are the final response."""
     if not wire.parse_json(session.body(), dict).get("all"):
         session.reply(wire.dump_json(own_facts(services)))
         return
-    # Every member asks every other one: one such round at a time is enough.
+    # Every member probes every other one, so run only one round at a time.
     if not _turn.acquire(timeout=2 * ASK_S):
         raise errors.Busy("others are asking the same just now; try again in a moment")
     try:
@@ -58,7 +58,7 @@ def facts(services: Services, session: Session, line: Line) -> None:
 
 
 def gather(services: Services) -> list[dict[str, Any]]:
-    """This node's facts, then those of the others by name. Who does not answer has a row that says why."""
+    """Return this node's facts, then the others' in name order. A member that does not respond gets an error row."""
     cluster = services.cluster
     others = [member for member in cluster.members() if member.id != cluster.id]
     found = {member.id: {"error": f"no answer within {ASK_S:g} s"} for member in others}
@@ -74,7 +74,7 @@ def gather(services: Services) -> list[dict[str, Any]]:
     named = {"name": services.caller.name, "id": cluster.id, "version": VERSION}
     rows = [{**mine, **named, "state": cluster.membership.me.shown_state, "clock_ahead_s": 0.0}]
     for member in others:
-        # Who it is, we know better than it may say.
+        # Trust our membership table over what the member says about itself.
         about = {"name": member.name, "id": member.id, "version": member.version, "state": member.shown_state}
         rows.append({**found[member.id], **about})
     return rows
@@ -100,7 +100,7 @@ def _ask(peer: Peer) -> dict[str, Any]:
 
 
 def _all_at_once(jobs: list[Callable[[], object]], seconds: float) -> None:
-    """Run each in a greenlet; who is not done in that time is ended."""
+    """Run each job in a greenlet, and kill those that have not finished after `seconds`."""
     group = green.Group("facts")
     try:
         for job in jobs:
@@ -111,7 +111,7 @@ def _all_at_once(jobs: list[Callable[[], object]], seconds: float) -> None:
 
 
 def own_facts(services: Services) -> dict[str, Any]:
-    """What this node knows of itself, and what its clock says; who asks while it looks gets the same."""
+    """Return this node's facts and current time. Concurrent callers share one collection."""
     global _last
     with _looking:
         if time.monotonic() - _last[0] > FRESH_S:
@@ -135,7 +135,7 @@ def _look(services: Services) -> dict[str, Any]:
     peers = [services.cluster.peer(it.id) for it in services.cluster.members() if it.is_reachable and it.id != me.id]
 
     def look_at_disk() -> None:
-        row["write_s"] = LOOK_S  # until it is known that it takes less
+        row["write_s"] = LOOK_S  # overwritten if the write finishes sooner
         row.update(services.local.run(_disk, str(config.node.data_dir)))
         row["free_bytes"] = services.local.run(services.local.store.free_bytes)
 
@@ -154,7 +154,7 @@ def _look(services: Services) -> dict[str, Any]:
         except errors.P2pfsError as error:
             reach[peer.member.id] = str(error)
 
-    # A disk that hangs holds its thread, and whoever waits for it: it is not among those that are waited for.
+    # A hung disk blocks its thread and anyone who joins it, so keep this job out of the group that is joined.
     disk = [] if me.fault else [_of_disk.spawn("look", look_at_disk)]
     _all_at_once([be_late, *(functools.partial(knock, peer) for peer in peers)], LOOK_S)
     green.wait(disk, 1.0)
@@ -163,7 +163,7 @@ def _look(services: Services) -> dict[str, Any]:
 
 
 def _disk(data_dir: str) -> dict[str, Any]:
-    """What the disk is, and what it takes to make something durable on it. Runs in a native thread."""
+    """Return the file system type, free inodes and the latency of a synced write. Runs in a native thread."""
     found: dict[str, Any] = {"file_system": _file_system(data_dir)}
     with contextlib.suppress(OSError):
         room = os.statvfs(data_dir)
@@ -178,7 +178,7 @@ def _disk(data_dir: str) -> dict[str, Any]:
 
 
 def _file_system(path: str) -> str | None:
-    """Its type by proc(5), mountinfo; None where the system does not tell."""
+    """Return the file system type from mountinfo (see proc(5)), or None if it is unavailable."""
     with contextlib.suppress(OSError, IndexError):
         device = os.stat(path).st_dev
         wanted = f"{os.major(device)}:{os.minor(device)}"
@@ -190,7 +190,7 @@ def _file_system(path: str) -> str | None:
 
 
 def _kib(path: str, name: str) -> int | None:
-    """A figure of a file in /proc, in bytes; None where the node may not look."""
+    """Return a KiB field of a /proc file in bytes, or None if it cannot be read."""
     with contextlib.suppress(OSError, ValueError), open(path, encoding="ascii", errors="replace") as file:
         for line in file:
             if line.startswith(f"{name}:"):

@@ -1,4 +1,4 @@
-"""GRANT: a certificate for a client, signed with the cluster's authority. The client's key never comes here."""
+"""Handles GRANT, which signs a client certificate with the cluster CA. The private key never leaves the client."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MAX_S = certificates.DAYS * 24 * 3600
 
 
 def grant(services: Services, session: Session, line: Line) -> None:
-    """GRANT: sign a client's request; the answer is what it needs beside its key."""
+    """GRANT: sign a client's certificate request, and return the certificate together with the CA."""
     name, role, seconds, request = _wishes(session.body())
     try:
         key = certificates.requested_key(request)
@@ -40,7 +40,7 @@ def grant(services: Services, session: Session, line: Line) -> None:
 
 
 def _wishes(body: bytes) -> tuple[str, str, int, bytes]:
-    """Name, role, seconds and request of a body. Raises ProtocolError, UsageError."""
+    """Return the name, role, validity in seconds and certificate request. Raises ProtocolError, UsageError."""
     wishes = wire.parse_json(body, dict)
     name, role, seconds, request = (wishes.get(field) for field in ("name", "role", "seconds", "request"))
     if not (isinstance(name, str) and isinstance(role, str) and isinstance(request, str) and type(seconds) is int):

@@ -1,4 +1,4 @@
-"""The health of the whole cluster: every member is asked for what its audit found, and that is added up."""
+"""Computes the health of the cluster by collecting and summing the audit results of all members."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ from p2pfs.node.members.peer import Peer
 
 ASK_S = 2.0
 LOST_MOST = 100
-"""Lost pins that one member tells of."""
+"""Maximum number of lost pins that one member reports."""
 
 
 class Lost(NamedTuple):
-    """A pin below which blocks are lost."""
+    """A pin that has lost blocks."""
 
     cid: str
     name: str
@@ -43,19 +43,19 @@ class Lost(NamedTuple):
 
 
 class Checkup(NamedTuple):
-    """What this node knows of its own state and tells the others."""
+    """The health report that a node gives to its peers."""
 
     figures: Figures
     is_current: bool
     is_done_once: bool
-    """It was through once since its start."""
+    """Whether an audit has completed since the node started."""
     oldest_scrub_s: float | None
     lost: list[Lost]
     problems: tuple[Problem, ...] = ()
     ledger: LedgerReport = LedgerReport()
 
     def to_wire(self) -> dict[str, Any]:
-        """The answer to HEALTH."""
+        """Return the body of a HEALTH response."""
         return self.figures.to_wire() | {
             "is_current": self.is_current, "is_done_once": self.is_done_once, "oldest_scrub_s": self.oldest_scrub_s,
             "lost": [lost._asdict() for lost in self.lost], "problems": [it._asdict() for it in self.problems],
@@ -64,7 +64,7 @@ class Checkup(NamedTuple):
 
     @classmethod
     def from_wire(cls, body: bytes) -> Checkup:
-        """Check an answer to HEALTH. Raises ProtocolError."""
+        """Parse and validate a HEALTH response. Raises ProtocolError."""
         value = wire.parse_json(body, dict)
         oldest, lost = value.get("oldest_scrub_s"), value.get("lost")
         is_current, is_done_once = value.get("is_current"), value.get("is_done_once")
@@ -92,7 +92,7 @@ def _lost(row: object) -> Lost:
 
 
 def checkup(services: Services) -> Checkup:
-    """This node's own."""
+    """Return this node's health report."""
     audit = services.audit
     lost = [Lost(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:LOST_MOST]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
@@ -103,7 +103,7 @@ def checkup(services: Services) -> Checkup:
 
 
 class Overview(NamedTuple):
-    """The cluster, as far as it answers."""
+    """The combined health of all members that responded."""
 
     health: Health
     figures: Figures
@@ -114,7 +114,7 @@ class Overview(NamedTuple):
 
 
 def ask_checkups(peers: Iterable[Peer]) -> dict[str, Checkup]:
-    """By id, of those that answer within ASK_S."""
+    """Return the health reports of the peers that respond within ASK_S, keyed by ID."""
     checkups: dict[str, Checkup] = {}
 
     def ask(peer: Peer) -> None:
@@ -133,7 +133,7 @@ def ask_checkups(peers: Iterable[Peer]) -> dict[str, Checkup]:
 
 
 def overview(services: Services) -> Overview:
-    """Ask everybody who lives; takes ASK_S at most."""
+    """Query all live members and combine their reports. Waits at most ASK_S for them."""
     cluster, config = services.cluster, services.config
     peers = cluster.live_peers()
     by_id = {cluster.id: checkup(services), **ask_checkups(peers)}
@@ -160,7 +160,7 @@ def overview(services: Services) -> Overview:
 
 
 def local_faults(services: Services) -> list[str]:
-    """The reasons for an unhealthy verdict that this node knows without asking."""
+    """Return the reasons for an unhealthy verdict that this node knows without querying its peers."""
     problems = [*own_problems(services), *of_blocks(services.audit.figures, ())]
     unmet = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.knows_nobody else []
     shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
@@ -178,7 +178,7 @@ def _closed(services: Services) -> list[Closed]:
 
 
 def _free_name(taken: dict[str, Checkup], name: str) -> str:
-    """Two members may have one name: both count."""
+    """Make a name unique, so that two members with the same name are both counted."""
     while name in taken:
         name += "'"
     return name
@@ -195,7 +195,7 @@ def _away(services: Services) -> list[Away]:
 
 
 def _merged(losses: list[Lost]) -> list[Lost]:
-    """Each member is in charge of some of a pin's blocks."""
+    """Sum the losses by pin, since each member reports only the blocks it is responsible for."""
     sums: dict[tuple[str, str], Lost] = {}
     for lost in losses:
         before = sums.get((lost.cid, lost.name))

@@ -1,6 +1,7 @@
-"""Logs a warning when something makes `status` unhealthy, and a line when it is over, whether anybody asks or not.
+"""Logs a warning when a fault makes the cluster unhealthy, and another line when the fault is resolved.
 
-Each node logs what it knows itself, so that no requests are needed. A failed disk is logged by `node/repair/disk_monitor.py`.
+This happens whether or not anyone runs `status`. Each node logs only what it knows locally, so no requests are needed.
+Disk failures are logged by `node/repair/disk_monitor.py`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ _AMOUNTS = re.compile(r"[\d,]+ blocks? \(.*?\) \w+|(?<![\w.-])[-+]?\d[\d.,]*(?: 
 
 
 class HealthMonitor:
-    """One for each node."""
+    """A node's background worker that polls its faults and logs the changes."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -30,23 +31,23 @@ class HealthMonitor:
         self._audited_with: set[str] = set()
 
     def start(self) -> None:
-        """Begin."""
+        """Start polling every INTERVAL_S."""
         self._group.loop("monitor", self._step, first_s=INTERVAL_S)
 
     def stop(self) -> None:
-        """End."""
+        """Stop polling."""
         self._group.close()
 
     def _step(self) -> float:
         before = self._seen
         self.log_changes(local_faults(self._services))
         if before and not self._seen and self._services.audit.report.held_up:
-            self._services.audit.run()  # or `status` would give that reason until the next pass, in an hour
+            self._services.audit.run()  # otherwise `status` shows the stale reason until the next pass, in an hour
         self._recheck_catalog()
         return INTERVAL_S
 
     def log_changes(self, faults: list[str]) -> None:
-        """A fault is logged when it is seen twice in a row. One whose amounts change is still the same fault."""
+        """Log each fault once it is seen twice in a row. Faults that differ only in their numbers count as one."""
         current = {_AMOUNTS.sub("", text): text for text in faults}
         for key, text in current.items():
             if key in self._seen and key not in self._logged:
@@ -57,7 +58,7 @@ class HealthMonitor:
         self._seen = set(current)
 
     def _recheck_catalog(self) -> None:
-        """Only an audit finds that a damaged catalog is complete again: run one when other members can be asked."""
+        """Run an audit when the set of peers changes: only an audit detects that a damaged catalog is complete."""
         services = self._services
         peers = {peer.member.id for peer in services.cluster.live_peers()} if lacks_records(services) else set()
         if peers and peers != self._audited_with:

@@ -1,4 +1,4 @@
-"""TOKEN and ADMIT: who may come in by HTTP. The doors ask the node; the key that tokens are made with stays here."""
+"""Handles TOKEN and ADMIT, which issue and verify HTTP tokens. Gateways call the node, which keeps the signing key."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MAX_S = 3650 * 24 * 3600
 
 
 def token(services: Services, session: Session, line: Line) -> None:
-    """TOKEN: a new one, and where this node's HTTP door is."""
+    """TOKEN: issue a token, and return it with the URL of this node's HTTP gateway."""
     wishes = wire.parse_json(session.body(), dict)
     role, seconds = wishes.get("role"), wishes.get("seconds")
     if not isinstance(role, str) or type(seconds) is not int:
@@ -33,7 +33,7 @@ def token(services: Services, session: Session, line: Line) -> None:
         raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot give it")
     if not 60 <= seconds <= MAX_S:
         raise errors.UsageError(f"a token is good for a minute to {MAX_S // 86400} days")
-    # Nobody gives for longer than he has, either.
+    # A token must not outlive the caller's own credentials either.
     expires = int(min(time.time() + seconds, session.party.ends))
     text, made = tokens.make(services.identity.token_keys[0], role, expires, _new_id(session))
     log.info("made a token", extra={"id": made.id, "role": role})
@@ -43,7 +43,7 @@ def token(services: Services, session: Session, line: Line) -> None:
 
 
 def _new_id(session: Session) -> bytes:
-    """By chance; for a client that could not grant a certificate either, its own id: who revokes it has its tokens."""
+    """Return a random token ID, or a non-admin client's own ID, so that revoking the client revokes its tokens."""
     party = session.party
     if party.kind == "client" and party.id is not None and Right.ADMINISTER not in party.rights:
         return tokens.id_bytes(party.id)
@@ -51,7 +51,7 @@ def _new_id(session: Session) -> bytes:
 
 
 def _url(services: Services, session: Session) -> str:
-    """Where who asks finds the HTTP door. To one that listens everywhere, the way is that to the node."""
+    """Return the gateway's URL for this caller. A wildcard listen address is replaced with the node's host."""
     scheme, _, address = services.doors.url.rstrip("/").partition("://")
     if not address or not is_wildcard(address):
         return services.doors.url
@@ -62,7 +62,7 @@ def _url(services: Services, session: Session) -> str:
 
 
 def admit(services: Services, session: Session, line: Line) -> None:
-    """ADMIT: what a token says, `{id, role, expires}`, if it is one of ours and still good. Else IDENTITY."""
+    """ADMIT: return `{id, role, expires}` for a valid token of this cluster; otherwise fail with IDENTITY."""
     text = wire.parse_json(session.body(), dict).get("token")
     if not isinstance(text, str):
         raise errors.ProtocolError("ADMIT takes token, a text")

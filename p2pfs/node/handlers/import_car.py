@@ -1,4 +1,4 @@
-"""Handler of IMPORT: the blocks of a CAR, each verified, then a pin for each of its roots."""
+"""Handles IMPORT, which verifies and stores the blocks of a CAR file and then pins its roots."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2pfs.node.transfer.ingest import Ingest
 
 
 def import_car(services: Services, session: Session, line: Line) -> None:
-    """IMPORT: every verified block to its owners, then a pin for each root whose whole DAG is there."""
+    """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
     options = read_options(session.body())
     session.title = options.get("name", "")
     services.pinning.check_room()
@@ -35,7 +35,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
             if not is_known and code_of(cid.multihash) == SHA2_512:
                 _check_members(services, cid)
                 is_known = True
-            if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: they share syncs
+            if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
                 ingest.place_branches([Block(cid, data)])
             else:
                 _place_copy(ingest, cid, data)
@@ -51,10 +51,10 @@ def import_car(services: Services, session: Session, line: Line) -> None:
 
 
 def _check_members(services: Services, cid: CID) -> None:
-    """Raises Refused when a member is of a version that does not know the hash.
+    """Raise Refused if a member runs a version that does not support the CID's hash function.
 
-    It could hold no copy, would refuse every question that names such a block beside others, and every record of a pin
-    with such a root.
+    Such a member could not hold a replica. It would also reject every batch that names such a block, and every pin
+    record with such a root.
     """
     for peer in services.cluster.live_peers():
         try:
@@ -92,9 +92,9 @@ def _place_copy(ingest: Ingest, cid: CID, data: bytes) -> None:
 
 
 def _root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
-    """The pin of an imported root, and the row that tells of it.
+    """Return the pin for an imported root, and its row in the response.
 
-    Raises NotFound when its DAG is not whole, Malformed when it claims more bytes than a pin can tell of.
+    Raises NotFound if its DAG is incomplete, and Malformed if it claims a size that a pin cannot represent.
     """
     blocks = secure(services, ingest, root)
     entry = services.reader.entry(root)

@@ -1,4 +1,4 @@
-"""Handlers of the verbs by which a machine becomes a member: INVITE and JOIN (docs/PROTOCOL.md)."""
+"""Handles INVITE and JOIN, with which a new node joins the cluster (docs/PROTOCOL.md)."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from p2pfs.node.members.invitations import LASTS_S
 log = logging.getLogger(__name__)
 
 SEEDS = 3
-"""Members that a new node is told of, to begin with."""
+"""Maximum number of seed addresses given to a new node."""
 MAX_NAME = 63
 
 
 def invite(services: Services, session: Session, line: Line) -> None:
-    """INVITE: open an invitation to this node."""
+    """INVITE: create an invitation that can be redeemed at this node."""
     lasts_s, is_once = _read_options(session.body())
     require_secret(services.config)
     token, kept = services.local.run(
@@ -45,7 +45,7 @@ def _read_options(body: bytes) -> tuple[float, bool]:
 
 
 def require_secret(config: Config) -> None:
-    """Raise Refused for a node that has no cluster secret to hand out."""
+    """Raise Refused if this node has no cluster secret to hand out."""
     if config.cluster.tls_ca is not None:
         raise errors.Refused(
             "this cluster has an authority of your own ([cluster] tls_ca), and no secret that could be handed out: "
@@ -59,7 +59,7 @@ def require_secret(config: Config) -> None:
 
 
 def join(services: Services, session: Session, line: Line) -> None:
-    """JOIN: a guest gets what a new node needs. An invitation for one use is used up, durably, before that."""
+    """JOIN: send an invited node its configuration. A single-use invitation is durably marked as used first."""
     version, name = line.args
     if version != wire.VERSION:
         raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {version[:40]}")
@@ -73,7 +73,7 @@ def join(services: Services, session: Session, line: Line) -> None:
 
 
 def welcome(services: Services) -> dict[str, object]:
-    """What a new node needs: the secret, whom to ask for the others, and what all nodes have alike."""
+    """Return what a new node needs: the cluster secrets, seed addresses, and the options shared by all nodes."""
     config, membership = services.config, services.cluster.membership
     others = [row.addresses[0] for row in services.cluster.members()
               if row.state == "alive" and row.id != membership.me.id and row.addresses]

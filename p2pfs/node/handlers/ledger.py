@@ -1,4 +1,4 @@
-"""Handlers about the ledger: between members, and for the doors that keep buckets in it."""
+"""Handles ledger requests: Raft traffic between members, and reads and writes of bucket metadata by gateways."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from p2pfs.node.meta import orphaned_uploads
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 MAX_ROWS = 1001
-"""Of one answer: a page, and whether there is more."""
+"""Maximum number of rows in one response: a page, plus one to show whether more follow."""
 
 
 def keep(services: Services, session: Session, line: Line) -> None:
-    """KEEP: listen to a keeper, and answer it."""
+    """KEEP: deliver a Raft message from a peer, and return the response."""
     sender, whom = line.args
     if sender.partition("/")[0] != member_id(session):
         raise errors.IdentityRefused(f"KEEP says {sender[:64]}, the certificate says {member_id(session)}")
@@ -27,39 +27,42 @@ def keep(services: Services, session: Session, line: Line) -> None:
 
 
 def learn(services: Services, session: Session, line: Line) -> None:
-    """LEARN: what changed after the change that the caller has."""
+    """LEARN: send the caller the changes that follow the last one it has."""
     session.reply(services.raft_cluster.teach(member_id(session), wire.parse_json(session.body(), dict)))
 
 
 def enter(services: Services, session: Session, line: Line) -> None:
-    """ENTER: make changes, or say of each what was not as its writer saw it."""
+    """ENTER: commit forwarded transactions, and report the failed precondition of each one that is rejected."""
     changes = [Change.from_wire(row) for row in wire.parse_json(session.body(), list)]
     session.reply(wire.dump_json(services.proposer.decide(changes)))
 
 
 def newest(services: Services, session: Session, line: Line) -> None:
-    """NEWEST: the number of the last change that somebody may have seen, and what the caller lacks of them."""
+    """NEWEST: return the read index (the last change anyone may have seen) and the changes the caller is missing."""
     session.reply(services.proposer.newest_and_news(line.args[0]))
 
 
 def found(services: Services, session: Session, line: Line) -> None:
-    """FOUND: say whether there is a ledger, and promise to begin none."""
+    """FOUND: report whether a ledger exists, and promise not to bootstrap one."""
     session.reply(services.raft_cluster.promise(member_id(session)))
 
 
 def raft(services: Services, session: Session, line: Line) -> None:
-    """RAFT: the state of this node's ledger, for another member to compare with its own."""
+    """RAFT: return the state of this node's ledger, for another member to compare with its own."""
     session.reply(wire.dump_json(services.ledger.describe(wire.parse_json(session.body(), dict))))
 
 
-# --- for doors ---------------------------------------------------------------------------------------
+# --- for gateways ------------------------------------------------------------------------------------
 
 def rows(services: Services, session: Session, line: Line) -> None:
-    """ROWS: several questions at once, answered as of one moment.
+    """ROWS: answer several queries from one consistent view of the ledger.
 
-    `places`: the rows there, or null. `after`, `limit`, `until`: the next rows of a kind and bucket. `usage`: how many
-    rows of a kind a bucket has, and their bytes. `is_old_enough`: do not ask the clerk first. An answer says `is_cut`
-    when not all rows up to `limit` fit into it. `clock`, alone: the node's `stamp_ms` and `confirmed_ms`.
+    - `places`: the rows at these keys, or null.
+    - `after`, `limit`, `until`: the next rows of one kind and bucket. The response has `is_cut` if they did not all
+      fit.
+    - `usage`: the number and total bytes of a bucket's rows of one kind.
+    - `is_old_enough`: allow a stale read, without contacting the leader first.
+    - `clock`, on its own: the node's `stamp_ms` and `confirmed_ms`.
     """
     wish = wire.parse_json(session.body(), dict)
     if wish.keys() == {"clock"}:
@@ -91,7 +94,7 @@ def _answer(reader: LedgerReader, wish: dict[str, Any]) -> dict[str, Any]:
 
 
 def change(services: Services, session: Session, line: Line) -> None:
-    """CHANGE: one change; the number that it got, or the place that was not as it was seen."""
+    """CHANGE: commit one transaction. Returns its sequence number, or the row key whose precondition failed."""
     wanted = Change.from_wire(wire.parse_json(session.body(), dict))
     services.raft_cluster.need()
     session.reply(wire.dump_json({"outcome": orphaned_uploads.apply(services.keeping, services.proposer, wanted)}))

@@ -1,4 +1,4 @@
-"""CONFLICTS, LEADER and ACCEPTLOSS: what operators decide about the ledger."""
+"""Handles CONFLICTS, LEADER and ACCEPTLOSS, the operator requests that concern the ledger."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ORDER = (
     (BUCKET, False), (KEY, False), (KEY, True), (OBJECT, True), (VERSION, True), (OBJECT, False), (VERSION, False),
     (UPLOAD, False), (PART, False), (UPLOAD, True), (PART, True), (BUCKET, True),
 )
-"""Kinds, and whether the conflict is a removal. Buckets come first and go last; see also `restore.plan_removal`."""
+"""Restore order, as (kind, is a removal). Buckets are created first and removed last; see `restore.plan_removal`."""
 
 
 class Request(NamedTuple):
@@ -41,7 +41,7 @@ class Request(NamedTuple):
 
     @classmethod
     def parse(cls, body: bytes) -> Request:
-        """Raises ProtocolError, UsageError."""
+        """Parse and validate the body. Raises ProtocolError, UsageError."""
         found = wire.parse_json(body, dict)
         do, scope, history = found.get("do"), found.get("scope", ""), found.get("history", "")
         force = found.get("force", False)
@@ -53,7 +53,7 @@ class Request(NamedTuple):
 
 
 def handle_conflicts(services: Services, session: Session, line: Line) -> None:
-    """CONFLICTS: list, restore or discard them; a line for each."""
+    """CONFLICTS: list, restore or discard conflicts, and send one line for each."""
     request = Request.parse(session.body())
     services.proposer.sync()
     groups = [
@@ -81,7 +81,7 @@ def _item(conflict: Row) -> Item:
 
 
 def _listed(conflict: Row) -> dict[str, Any]:
-    """Never the value itself: that of an access key has its secret."""
+    """Describe a conflict for a listing. The raw value is omitted, because that of an access key has its secret."""
     item, value = _item(conflict), value_of(conflict)
     is_marker = item.row.place.kind == VERSION and "cid" not in value
     return {
@@ -92,7 +92,7 @@ def _listed(conflict: Row) -> dict[str, Any]:
 
 
 def _restore(services: Services, session: Session, groups: list[RowKey], request: Request) -> Iterator[list[Item]]:
-    if not request.history:  # or a repeated restore would undo the one before
+    if not request.history:  # otherwise a repeated restore would undo the previous one
         groups = [it for it in groups if not restore.history_of(it).startswith(restore.DISPLACED)]
     restorer = Restorer(services, session, MergePolicy(True, request.force), request.displaced)
     unknown = sorted({conflicts.original_place(it).kind for it in groups} - {kind for kind, _ in _ORDER})
@@ -114,7 +114,7 @@ def _discard(services: Services, session: Session, groups: list[RowKey], request
 
 
 def transfer_leader(services: Services, session: Session, line: Line) -> None:
-    """LEADER: hand the leadership to a voter, or to any other one."""
+    """LEADER: transfer leadership to the named voter, or to any other voter if none is named."""
     wanted = wire.parse_json(session.body(), dict).get("member", "")
     if not isinstance(wanted, str):
         raise errors.ProtocolError("member is the name or id of a node")
@@ -123,5 +123,5 @@ def transfer_leader(services: Services, session: Session, line: Line) -> None:
 
 
 def accept_loss(services: Services, session: Session, line: Line) -> None:
-    """ACCEPTLOSS: give up metadata that is lost, so that buckets open and garbage collection goes on."""
+    """ACCEPTLOSS: accept the loss of metadata, so that buckets become available and garbage collection resumes."""
     session.reply(wire.dump_json({"accepted": services.ledger.accept_loss()}))

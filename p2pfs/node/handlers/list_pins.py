@@ -1,4 +1,4 @@
-"""Handler of PAGE: some of the pins, or each name once, and where the list goes on."""
+"""Handles PAGE, the paginated listing of pins or of distinct names."""
 
 from __future__ import annotations
 
@@ -24,35 +24,35 @@ from p2pfs.node.meta.versions import check_pattern
 
 MAX_PINS = 1000
 PAGE_BYTES = 1024 * 1024
-"""A page ends before its limit when its names are so long."""
+"""Size limit of a page. With long names, a page can end before it has `limit` entries."""
 SLICE = 250
-"""Pins that are looked at together."""
+"""Number of pins scanned in one catalog query."""
 PAGE_S = 0.1
-"""One that has to look for what fits ends after so long, with what it has: who waits sees the first names at once."""
+"""Time limit of a filtered scan. The page then ends with what was found, so the first names appear quickly."""
 
 Row = tuple[Pin, dict[str, Any]]
 
 
 class PageRequest(NamedTuple):
-    """What is listed, as the body of PAGE says it."""
+    """The body of a PAGE request."""
 
     limit: int
     after: Pin | None
     name: str | None
     removed: bool
-    """What `restore` can bring back: versions of the name; without one, the names that are gone."""
+    """List what `restore` can bring back: removed versions of `name`, or without a name, the removed names."""
     ref: str | None
-    """With `removed`: only what `restore` of this REF would bring back."""
+    """With `removed`, list only what `restore` of this REF would bring back."""
     newest: bool
-    """Each name once, by its newest version."""
+    """List only the newest version of each name."""
     pattern: str | None
-    """A shell's: names that it fits."""
+    """List only names that match this glob pattern."""
     begins: str | None
-    """No pins, but names that begin so: for completion, which has a tenth of a second."""
+    """List names with this prefix instead of pins. Used by shell completion, which has a budget of 100 ms."""
 
     @classmethod
     def parse(cls, body: bytes) -> PageRequest:
-        """Raises UsageError, ProtocolError."""
+        """Parse and validate the body. Raises UsageError, ProtocolError."""
         given = wire.parse_json(body, dict)
         limit, after, name, pattern, ref, begins = map(
             given.get, ("limit", "after", "name", "pattern", "ref", "begins")
@@ -68,7 +68,7 @@ class PageRequest(NamedTuple):
 
 
 def page(services: Services, session: Session, line: Line) -> None:
-    """PAGE: pins, and what to give as `after` to get the next ones; null when these were the last."""
+    """PAGE: return pins, and the cursor to pass as `after` for the next page; it is null on the last page."""
     wish = PageRequest.parse(session.body())
     if wish.begins is not None:
         names = services.pinning.run(services.pinning.catalog.names_from, wish.begins, wish.limit)
@@ -85,14 +85,14 @@ def page(services: Services, session: Session, line: Line) -> None:
 
 
 def fitting(names: list[str]) -> list[str]:
-    """As many as fit into an answer, and the last one."""
+    """Return as many leading names as fit into a response, plus the last name."""
     room = PAGE_BYTES - 6 * MAX_NAME_BYTES - 100
     sizes = itertools.accumulate(len(wire.dump_json(name)) + 1 for name in names)
     return list(dict.fromkeys([*names[: sum(size <= room for size in sizes)], *names[-1:]]))
 
 
 class Rows(list[Row]):
-    """Those of one page."""
+    """The rows of one page, limited by count and by size."""
 
     def __init__(self, most: int) -> None:
         super().__init__()
@@ -100,18 +100,18 @@ class Rows(list[Row]):
         self._bytes = 0
 
     def add(self, pin: Pin, more: dict[str, Any]) -> None:
-        """One more."""
+        """Append a row and account for its size."""
         self.append((pin, more))
-        self._bytes += 400 + 6 * len(pin.name)  # as long as JSON makes it at most
+        self._bytes += 400 + 6 * len(pin.name)  # upper bound of its size as JSON
 
     @property
     def is_full(self) -> bool:
-        """It is to end here."""
+        """Whether the page has reached its count or size limit."""
         return len(self) == self._most or self._bytes > PAGE_BYTES
 
 
 def _first(found: Iterable[Row], limit: int) -> tuple[list[Row], Pin | None]:
-    """As many as a page has, and the last of them if there are more."""
+    """Return the first page of `found`, and its last pin if more follow."""
     rows = Rows(limit)
     for pin, more in found:
         if rows.is_full:
@@ -121,7 +121,7 @@ def _first(found: Iterable[Row], limit: int) -> tuple[list[Row], Pin | None]:
 
 
 def _plain(services: Services, wish: PageRequest) -> Iterator[Row]:
-    """Pins, of one name or all; or what was removed of a name."""
+    """Return all pins, the pins of one name, or the removed versions of one name."""
     pinning, catalog = services.pinning, services.pinning.catalog
     if wish.name is None:
         return ((pin, {}) for pin in pinning.run(catalog.pins, wish.after, wish.limit + 1))
@@ -132,29 +132,29 @@ def _plain(services: Services, wish: PageRequest) -> Iterator[Row]:
 
 
 def _kept_since_ms(services: Services) -> int:
-    """What was removed earlier may be collected."""
+    """Return the start of the grace period. Pins removed before it may have been garbage-collected."""
     return services.pinning.now_ms() - int(services.config.storage.gc_grace * 1000)
 
 
 def _until(services: Services, pin: Pin) -> dict[str, Any]:
-    """Of a tombstone, for its row: how long it can be restored."""
+    """Return the `until` field of a tombstone's row: the time until which it can be restored."""
     return {"until": pin.removed_ms / 1000 + services.config.storage.gc_grace} if pin.removed else {}
 
 
 def _to_restore(services: Services, ref: str, after: Pin | None) -> Iterator[Row]:
-    """What RESTORE would bring back: nothing, where a REF is pinned and no version of it was removed."""
+    """Yield what RESTORE would bring back: nothing if the REF is pinned and has no removed version."""
     for pin in remove.find_to_restore(services, ref):
         if pin.removed and (after is None or _rank(pin) > _rank(after)):
             yield pin, _until(services, pin)
 
 
 def _rank(pin: Pin) -> tuple[int, bytes, str]:
-    """Where it stands in a list, newest first."""
+    """Return the sort key that lists the newest pin first."""
     return -pin.stamp, pin.cid.encode(), pin.name
 
 
 def _look(services: Services, wish: PageRequest) -> tuple[list[Row], Pin | None]:
-    """What fits, of as many pins as can be looked at in PAGE_S."""
+    """Scan pins for up to PAGE_S, and return the matches and the pin to continue after."""
     last, rows, end = wish.after, Rows(wish.limit), time.monotonic() + PAGE_S
     catalog, count, pattern = services.pinning.catalog, min(wish.limit, SLICE), wish.pattern or "*"
     while True:
@@ -174,7 +174,7 @@ def _look(services: Services, wish: PageRequest) -> tuple[list[Row], Pin | None]
 
 
 def _type(services: Services, pin: Pin) -> str | None:
-    """As far as this node's disk tells: a list waits for no other one."""
+    """Return the pin's type if this node's disk can determine it. A listing never waits for another node."""
     if pin.sha256 is not None or pin.cid.is_leaf:
         return "file"
     if pin.cid.codec != DAG_PB or not services.local.have([pin.cid.multihash])[0]:
@@ -186,12 +186,12 @@ def _type(services: Services, pin: Pin) -> str | None:
 
 
 def _place(pin: Pin) -> str:
-    """Where a list went on behind this pin, as one word."""
+    """Encode a cursor that continues the listing after this pin."""
     return base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode()).decode("ascii")
 
 
 def _parse_place(text: object) -> Pin:
-    """The pin that `_place` was given, as far as queries look at it. Raises UsageError."""
+    """Decode a cursor from `_place` into a pin with only the fields that queries use. Raises UsageError."""
     try:
         stamp, cid, name = json.loads(base64.urlsafe_b64decode(str(text)))
         if type(stamp) is not int or not 0 <= stamp < 2**63 or not isinstance(name, str) or not isinstance(cid, str):

@@ -1,4 +1,4 @@
-"""Verbs for lists that people look through: VERSIONS, TRANSFERS. PAGE is in `listing`."""
+"""Handles VERSIONS and TRANSFERS, which list a name's versions and the running transfers. See `list_pins` for PAGE."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ from p2pfs.node.handlers.services import Running, Services
 
 MAX_SHOWN = 1000
 MAX_COMPARED = 256 * 1024
-"""Blocks of a version that are compared with another's: some 30 MB while that lasts."""
+"""Versions with more blocks than this are not compared. A comparison of this size takes about 30 MB."""
 KINDS = {
     "STORE": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get", "POUR": "get",
     "EXPORT": "export",
 }
-"""What TRANSFERS calls these verbs."""
+"""The kind that TRANSFERS reports for each verb."""
 
 Handler = Callable[[Services, Session, Line], None]
 
 
 def versions(services: Services, session: Session, line: Line) -> None:
-    """VERSIONS: the pins of a name; each is compared with the one that it followed."""
+    """VERSIONS: list the pins of a name, each with the blocks it shares with the previous version."""
     name = line.args[0]
     if not _is_pinned(services, name):
         raise errors.NotFound(f"no pin is called {name[:200]!r}")
@@ -53,7 +53,7 @@ def versions(services: Services, session: Session, line: Line) -> None:
 
 
 def _is_pinned(services: Services, name: str) -> bool:
-    """Is there a pin of this name, here or as far as the others know?"""
+    """Report whether a pin has this name, catching up with the peers if none is found locally."""
     def look() -> bool:
         return services.pinning.run(services.pinning.catalog.find_name, name) is not None
 
@@ -75,7 +75,7 @@ def _blocks(services: Services, pin: Pin) -> set[bytes] | None:
 def _shared(
     services: Services, mine: set[bytes] | None, before: Pin | None
 ) -> tuple[set[bytes] | None, int | None, int | None]:
-    """The blocks of the version before, and how many of mine are among them, with their bytes."""
+    """Return the previous version's blocks, and the number and total bytes of those that are also in `mine`."""
     if before is None or before.blocks > MAX_COMPARED:
         return None, None, None
     theirs: set[bytes] = set()
@@ -86,13 +86,13 @@ def _shared(
             if mine is not None and visit.cid.multihash in mine:
                 count += 1
                 size += visit.size
-    except errors.P2pfsError:  # a version of which a branch is lost is one all the same
+    except errors.P2pfsError:  # a version that has lost a branch block is still listed
         return None, None, None
     return (theirs, None, None) if mine is None else (theirs, count, size)
 
 
 def shown(handler: Handler) -> Handler:
-    """Have TRANSFERS tell of a verb's requests."""
+    """Wrap a handler so that its running requests appear in TRANSFERS."""
     def run(services: Services, session: Session, line: Line) -> None:
         ref = line.args[0] if line.args else ""
         services.running[session] = Running(KINDS[line.verb.name], ref, time.time())
@@ -105,7 +105,7 @@ def shown(handler: Handler) -> Handler:
 
 
 def transfers(services: Services, session: Session, line: Line) -> None:
-    """TRANSFERS: what runs now."""
+    """TRANSFERS: list the transfers in progress on this node."""
     session.reply(wire.dump_json({"transfers": [
         _transfer(who, running) for who, running in list(services.running.items())[:MAX_SHOWN]
     ]}))

@@ -1,4 +1,4 @@
-"""OBJECT and SNAPSHOT: what is stored comes into a bucket, and a bucket becomes a pin. No byte of content moves."""
+"""Handles OBJECT and SNAPSHOT, which link a stored file into a bucket and pin a bucket, without copying content."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE = 1000
 DATE = "%Y-%m-%dT%H%M%SZ"
-"""Without colons, which scp and tar take for those behind a host."""
+"""Has no colons, which scp and tar would take for a host separator."""
 
 
 def put_object(services: Services, session: Session, line: Line) -> None:
-    """OBJECT: keep what a REF means as `s3://BUCKET/KEY`, too. Every block has its copies when it is there."""
+    """OBJECT: also store the file at a REF as `s3://BUCKET/KEY`. Its blocks are replicated before it appears."""
     bucket, key = split_name(line.args[1])
     if not key:
         raise errors.UsageError(f"{line.args[1]!r}: an object is called {SCHEME}BUCKET/KEY")
@@ -49,14 +49,14 @@ def put_object(services: Services, session: Session, line: Line) -> None:
         kind = mimetypes.guess_type(key)[0]
         backend.put(bucket, key, {
             "cid": str(cid), "size": entry["size"], "blocks": blocks, "replicas": services.config.cluster.replicas,
-            # As of an upload in parts, by which clients know that it is no MD5 of the content.
+            # Use the form of a multipart ETag, so that clients know it is not the MD5 of the content.
             "etag": f"{cid.multihash[-16:].hex()}-1", "headers": {"Content-Type": kind} if kind else {},
         })
     session.reply(wire.dump_json({"cid": str(cid), "name": f"{SCHEME}{bucket}/{key}", "size": entry["size"]}))
 
 
 def snapshot(services: Services, session: Session, line: Line) -> None:
-    """SNAPSHOT: a bucket as it is at one moment, as a directory that is pinned under `BUCKET@DATE`."""
+    """SNAPSHOT: pin a point-in-time view of a bucket as a directory named `BUCKET@DATE`."""
     bucket = line.args[0].removeprefix(SCHEME).rstrip("/")
     objects(services).bucket(bucket)
     name = f"{bucket}@{time.strftime(DATE, time.gmtime())}"
@@ -77,17 +77,17 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
 
 @contextlib.contextmanager
 def frozen_ledger(services: Services, may_lack_rows: bool = False) -> Iterator[LedgerReader]:
-    """The ledger as it is now, for as long as the block takes; others go on to write it. Raises Unready."""
+    """Yield a snapshot of the ledger for the `with` block, without blocking writers. Raises Unready."""
     keeping, beginnings = services.keeping, services.keeping.beginnings
     with contextlib.closing(keeping.guarded(lambda: LedgerReader(keeping.path))) as reader, reader.frozen():
-        keeping.guarded(lambda: services.local.run(lambda: reader.level))  # the first read fixes the moment
+        keeping.guarded(lambda: services.local.run(lambda: reader.level))  # the first read fixes the snapshot
         if not may_lack_rows:
             keeping.check_whole(beginnings)
         yield reader
 
 
 class Tree:
-    """Objects, in the order of their keys, as files in folders."""
+    """Builds a directory tree from a bucket's objects, which must be added in key order."""
 
     def __init__(self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str) -> None:
         self.size = self.blocks = self.objects = 0
@@ -98,17 +98,17 @@ class Tree:
         self._roots: list[Link] = []
         self._open = [Folder(ingest, self._roots.append)]
         self._path: list[str] = []
-        """Names of the folders that are open below the root."""
+        """Names of the open directories below the root."""
 
     def rows(self) -> Iterator[Row]:
-        """All that is in the bucket."""
+        """Yield all objects of the bucket in key order."""
         place = RowKey(OBJECT, self._bucket)
         while page := self._services.local.run(self._reader.after, place, PAGE):
             yield from page
             place = page[-1].place
 
     def add(self, row: Row) -> None:
-        """The next one. Raises Refused when its key cannot be a path."""
+        """Add the next object. Raises Refused if its key is not a valid path."""
         key, value = row.place.key, value_of(row)
         *folders, name = key.split("/")
         self._enter(key, folders)
@@ -122,14 +122,14 @@ class Tree:
         self.objects += 1
 
     def finish(self) -> Link:
-        """The root, when all of it is placed."""
+        """Wait until all blocks are stored, and return the root."""
         self._leave(0)
         self._open.pop().close()
         self._ingest.join()
         return self._roots[0]
 
     def _enter(self, key: str, folders: list[str]) -> None:
-        """Be in that folder: what begins alike comes one after the other."""
+        """Make `folders` the current directory. This relies on keys with a common prefix being adjacent."""
         same = 0
         while same < min(len(folders), len(self._path)) and folders[same] == self._path[same]:
             same += 1

@@ -1,4 +1,4 @@
-"""Handlers of the verbs between members (docs/PROTOCOL.md section 4)."""
+"""Handles the requests that members send to each other (docs/PROTOCOL.md section 4)."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from p2pfs.node.meta.anti_entropy import format_digests
 from p2pfs.node.meta.catalog import BATCH
 
 HAVE_MOST = 4096
-"""CIDs of one HAVE."""
+"""Maximum number of CIDs in one HAVE."""
 BUFFER_WAIT_S = 10.0
-"""How long a PUT or GET waits for a buffer: longer than a full queue of disk jobs, shorter than its caller."""
+"""How long a PUT or GET waits for a buffer: longer than a full disk queue takes, shorter than the caller's timeout."""
 
 
 def member_id(session: Session) -> str:
-    """Who calls, as TLS proved it: these verbs are for members."""
+    """Return the caller's ID as authenticated by TLS. Only members may send these verbs."""
     assert session.party.id is not None, "the door is checked before"
     return session.party.id
 
 
 def hello(services: Services, session: Session, line: Line) -> None:
-    """HELLO: check that the caller speaks our version and is who its certificate says."""
+    """HELLO: check that the caller speaks our protocol version and that its ID matches its certificate."""
     version, id, _, _ = line.args
     if version != wire.VERSION:
         raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {version[:40]}")
@@ -42,24 +42,24 @@ def hello(services: Services, session: Session, line: Line) -> None:
 
 
 def ping(services: Services, session: Session, line: Line) -> None:
-    """PING: take the caller's news, give ours."""
+    """PING: merge the caller's broadcasts, and respond with ours."""
     caller = services.gossip.hear(session.body(), member_id(session))
     session.reply(services.gossip.say_news(caller))
 
 
 def pingreq(services: Services, session: Session, line: Line) -> None:
-    """PINGREQ: probe that member for the caller."""
+    """PINGREQ: probe a member on behalf of the caller."""
     peer = services.cluster.peer(line.args[0])
     try:
         services.gossip.ping(peer, services.cluster.membership.probe_timeout_s)
     except errors.P2pfsError as error:
-        # Whatever is wrong with that member: passed on as it is, it would be taken for a fault of this node.
+        # Do not pass the target's error on unchanged: the caller would take it for a fault of this node.
         raise errors.NotFound(f"no answer: {error}") from None
     session.reply()
 
 
 def lend(services: Services, session: Session, line: Line) -> None:
-    """LEND: we may ask the caller on this connection; the answer comes when we want to, or after a while without."""
+    """LEND: accept this connection for requests to the caller. Responds when it is needed, or after a timeout."""
     def turn() -> Stream:
         session.reply(wire.dump_json({"is_taken": True}))
         return session.turn()
@@ -70,20 +70,20 @@ def lend(services: Services, session: Session, line: Line) -> None:
 
 
 def members(services: Services, session: Session, line: Line) -> None:
-    """MEMBERS: merge the caller's table, give ours."""
+    """MEMBERS: merge the caller's membership table, and respond with ours."""
     services.gossip.hear_all(session.body(), member_id(session))
     session.reply(services.gossip.say_all())
 
 
 def have(services: Services, session: Session, line: Line) -> None:
-    """HAVE: one character a block."""
+    """HAVE: respond with `1` or `0` for each block, depending on whether this node has it."""
     cids = block_batch.unpack_cids(session.body(), HAVE_MOST)
     found = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
     session.reply(bytes(b"01"[flag] for flag in found))
 
 
 def put(services: Services, session: Session, line: Line) -> None:
-    """PUT: a block from the socket into a buffer, from the buffer durably to the disk."""
+    """PUT: read a block from the socket into a buffer, and write it durably to disk."""
     services.local.await_count(BUFFER_WAIT_S)
     with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
@@ -92,7 +92,7 @@ def put(services: Services, session: Session, line: Line) -> None:
 
 
 def get(services: Services, session: Session, line: Line) -> None:
-    """GET: a verified block."""
+    """GET: return a block after verifying its hash."""
     with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
         length = services.local.read(line.args[0].multihash, view)
         with view[:length] as data:
@@ -100,7 +100,7 @@ def get(services: Services, session: Session, line: Line) -> None:
 
 
 def take(services: Services, session: Session, line: Line) -> None:
-    """TAKE: a block that the caller hashes. If it is wrong he asks with GET, and this node looks at its copy."""
+    """TAKE: return a block for the caller to verify. On a mismatch it sends GET, which checks the replica here."""
     with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
         length = services.local.read(line.args[0].multihash, view, is_checked_there=True)
         with view[:length] as data:
@@ -108,7 +108,7 @@ def take(services: Services, session: Session, line: Line) -> None:
 
 
 def puts(services: Services, session: Session, line: Line) -> None:
-    """PUTS: as PUT for several small blocks, which wait for the disk together."""
+    """PUTS: like PUT, for a batch of small blocks that are synced together."""
     services.local.await_count(BUFFER_WAIT_S)
     with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view, view[: line.length] as data:
         session.body_into(data)
@@ -118,21 +118,23 @@ def puts(services: Services, session: Session, line: Line) -> None:
 
 
 def gets(services: Services, session: Session, line: Line) -> None:
-    """GETS: the verified small blocks that are here; those that are not, or do not fit any more, are left out."""
+    """GETS: return a batch of verified small blocks, omitting those that are missing or do not fit."""
     cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
     with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
         found = services.local.read_small([cid.multihash for cid in cids], view)
-    session.reply(block_batch.pack((cid, data) for cid, data in zip(cids, found, strict=True) if isinstance(data, bytes)))
+    session.reply(block_batch.pack(
+        (cid, data) for cid, data in zip(cids, found, strict=True) if isinstance(data, bytes)
+    ))
 
 
 def discard(services: Services, session: Session, line: Line) -> None:
-    """DISCARD: a store that failed takes back what it wrote here."""
+    """DISCARD: roll back the blocks that a failed store wrote here."""
     blocks = block_batch.unpack_tokens(session.body())
     session.reply(b"%d" % services.local.discard([(cid.multihash, token) for cid, token in blocks]))
 
 
 def pin(services: Services, session: Session, line: Line) -> None:
-    """PIN: merge catalog records, durably. Who sends none asks what this node has seen of the others' catalogs."""
+    """PIN: merge catalog records durably. An empty request asks for this node's anti-entropy watermarks."""
     pinning = services.pinning
     records = pinning.read(session.body())
     refused = sum(map(pinning.is_refused, records))
@@ -146,12 +148,12 @@ def pin(services: Services, session: Session, line: Line) -> None:
 
 
 def digests(services: Services, session: Session, line: Line) -> None:
-    """DIGESTS: one line a bucket."""
+    """DIGESTS: return one line for each catalog partition."""
     session.reply(format_digests(services.pinning.run(services.pinning.catalog.digests)))
 
 
 def bucket(services: Services, session: Session, line: Line) -> None:
-    """BUCKET: the records that the caller lacks, in parts; then which of its own are not here."""
+    """BUCKET: stream a catalog partition's records that the caller is missing, then list those only the caller has."""
     number = line.args[0]
     if number >= BUCKETS:
         raise errors.ProtocolError(f"there is no bucket {number}")
@@ -164,6 +166,6 @@ def bucket(services: Services, session: Session, line: Line) -> None:
 
 
 def health(services: Services, session: Session, line: Line) -> None:
-    """HEALTH: what the audit found here."""
+    """HEALTH: return this node's audit results."""
     lacks_records = services.pinning.run(services.pinning.catalog.lacks_records)
     session.reply(wire.dump_json(checkup(services).to_wire() | {"lacks_records": lacks_records}))

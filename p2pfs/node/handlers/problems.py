@@ -1,4 +1,4 @@
-"""The faults that this node knows of and that make the cluster unhealthy, collected from its parts."""
+"""Collects from this node's components the faults that make the cluster unhealthy."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from p2pfs.node.handlers.services import Services
 
 
 def own_problems(services: Services) -> list[Problem]:
-    """The worst first. Asks no other node."""
+    """Return this node's problems, worst first, without querying other nodes."""
     return bounded([
         *services.ledger.problems(), *services.clock.problems(), *_of_catalog(services), *_of_keys(services),
         *_of_workers(services.caller.name),
@@ -17,7 +17,10 @@ def own_problems(services: Services) -> list[Problem]:
 
 
 def lacks_records(services: Services) -> bool:
-    """Has the catalog lost records? False while the disk fails: that is reported anyway, and a read might hang."""
+    """Report whether the catalog has lost records.
+
+    Returns False while the disk is failing: that is reported anyway, and a read might hang.
+    """
     return not services.cluster.takes_nothing and services.pinning.run(services.pinning.catalog.lacks_records)
 
 

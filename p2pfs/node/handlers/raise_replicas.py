@@ -1,4 +1,4 @@
-"""Handler of RAISE: pins that want fewer copies than they should want as many from now on (docs/PROTOCOL.md)."""
+"""Handles RAISE, which raises the replica count of pins that have a lower one (docs/PROTOCOL.md)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2pfs.node.transfer.progress import Work, reporting
 
 
 def raise_copies(services: Services, session: Session, line: Line) -> None:
-    """RAISE: new records for the pins; the audits of all nodes make the copies."""
+    """RAISE: publish updated pin records. The audits on all nodes then create the replicas."""
     ref, replicas = _options(services, session.body())
     work, looked_at, raised = Work(), 0, 0
     total = 1 if ref else services.pinning.run(services.pinning.catalog.counts).live
@@ -28,7 +28,7 @@ def raise_copies(services: Services, session: Session, line: Line) -> None:
     with reporting(session, progress, work.fail):
         for page in _pins(services, ref):
             work.check()
-            # One step above the old record: a removal that this node has not heard of yet stays in force.
+            # Advance the timestamp by only one, so that a removal this node has not seen yet still wins.
             records = [
                 pin._replace(replicas=replicas, stamp=pin.stamp + 1, origin=services.cluster.id)
                 for pin in page if pin.replicas < replicas
@@ -49,7 +49,10 @@ def _options(services: Services, body: bytes) -> tuple[str | None, int]:
 
 
 def _pins(services: Services, ref: str | None) -> Iterator[list[Pin]]:
-    """The pin that a REF names, or all of its root; without one, all that there are. Raises NotFound, UsageError."""
+    """Yield the pin that a REF names, or all pins of its root, or without a REF all pins.
+
+    Raises NotFound, UsageError.
+    """
     pinning = services.pinning
     if ref is not None:
         found = resolve(ref, pinning, services.fetcher, services.config.storage.gc_grace)
@@ -60,7 +63,7 @@ def _pins(services: Services, ref: str | None) -> Iterator[list[Pin]]:
             raise errors.NotFound(f"{found.cid} is not pinned")
         yield pins
         return
-    # By age, and not page by page as they are changed: a raised one moves, but never past where we are.
+    # Iterate by timestamp: a raised pin moves in that order, but never past the cursor.
     after = None
     while page := pinning.run(pinning.catalog.pins, after, BATCH):
         yield page

@@ -1,4 +1,4 @@
-"""Handlers of the verbs for users, but for those that bring content (`storing.py`) and that look after the cluster."""
+"""Handles the read-only user requests. Uploads are in `store.py`, and operator requests in `admin.py`."""
 
 from __future__ import annotations
 
@@ -30,28 +30,28 @@ from p2pfs.node.transfer.progress import Work, reporting
 from p2pfs.node.transfer.reader import Transfer
 
 PART_S = 0.5
-"""How often a verb that works for long shows that it does."""
+"""How often a long-running request sends a part to show that it is making progress."""
 LINES_BYTES = 64 * 1024
 
 
 def find(services: Services, line: Line) -> Found:
-    """The REF that is every such verb's first word."""
+    """Resolve the REF in the request's first argument."""
     return names(services).find(line.args[0])
 
 
 def names(services: Services) -> Resolver:
-    """What REFs mean, for users."""
+    """Return the resolver for REFs in user requests."""
     grace_s = services.config.storage.gc_grace
     return Resolver(services.pinning, services.fetcher, services.anti_entropy, objects(services), grace_s)
 
 
 def objects(services: Services) -> Objects:
-    """What is in buckets."""
+    """Return the interface to the objects in buckets."""
     return Objects(services.keeping, services.proposer, services.clock.object_stamp_ms)
 
 
 def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
-    """JSON lines, gathered into parts: a part leaves when it is full or half a second old."""
+    """Send rows as JSON lines, batched into parts. A part is flushed when it is full or half a second old."""
     gathered: list[bytes] = []
     size, last = 0, time.monotonic()
     for row in rows:
@@ -66,7 +66,7 @@ def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
 
 
 def read(services: Services, session: Session, line: Line) -> None:
-    """READ: a range of a file, block by block."""
+    """READ: stream a byte range of a file, block by block."""
     found = find(services, line)
     _, offset, length = line.args
     size = services.reader.file_size(found.cid)
@@ -80,15 +80,15 @@ def read(services: Services, session: Session, line: Line) -> None:
 
 
 def reads(services: Services, session: Session, line: Line) -> None:
-    """READS: small files of one block each, wherever they are; what `SmallReader.read` leaves out is not among them."""
+    """READS: return single-block small files from any node, except those that `SmallReader.read` omits."""
     cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
-    # The buffer is scratch for the disk, and counts what waits here for a slow reader.
+    # The buffer is scratch space for disk reads, and also accounts for the memory that a slow reader ties up.
     with services.paced_buffers.of(session.whose).buffer() as scratch:
         session.reply(block_batch.pack(services.small.read(cids, scratch)))
 
 
 def fetch(services: Services, session: Session, line: Line) -> None:
-    """FETCH: make the descriptor's file equal to the stored one."""
+    """FETCH: make the file behind the passed descriptor equal to the stored file."""
     fd = session.take_descriptor()
     transfer = Transfer()
     try:
@@ -101,14 +101,14 @@ def fetch(services: Services, session: Session, line: Line) -> None:
 
 
 def pour(services: Services, session: Session, line: Line) -> None:
-    """POUR: bytes of a file to the client of an HTTP door, as long as he takes them without a pause.
+    """POUR: write a byte range of a file directly to an HTTP client's socket, for as long as the client keeps up.
 
-    They need not pass through the door's process; what a slow client has not taken, the door asks for again. The answer
-    is `{sent, is_gone}`: `sent` is less than was asked for when the client was slow or went away.
+    The data bypasses the gateway process, which requests again whatever a slow client has not accepted. The response is
+    `{sent, is_gone}`; `sent` is less than requested if the client was slow or disconnected.
     """
     _, offset, length = line.args
     sent, is_gone, work = 0, False, Work()
-    # Closed before the answer: a door that then resets the connection has to be the last one who holds it.
+    # Close the socket before responding: the gateway can only reset the connection if it holds the last descriptor.
     with socket.socket(fileno=session.take_descriptor(S_ISSOCK, "a connection")) as client, \
             reporting(session, lambda: {"bytes": sent, "size": length}, work.fail):
         for piece in services.reader.stream(find(services, line).cid, offset, offset + length, session.whose):
@@ -126,7 +126,7 @@ def pour(services: Services, session: Session, line: Line) -> None:
 
 
 def resolve_ref(services: Services, session: Session, line: Line) -> None:
-    """RESOLVE: what a REF means now; no more is read than the way there. A small file comes with it."""
+    """RESOLVE: resolve a REF, reading only the blocks along its path. A small file's content is sent inline."""
     found = find(services, line)
     if found.cid.codec == RAW:
         with services.paced_buffers.of(session.whose).buffer() as view:
@@ -143,7 +143,7 @@ def resolve_ref(services: Services, session: Session, line: Line) -> None:
 
 
 def block(services: Services, session: Session, line: Line) -> None:
-    """BLOCK: a block, verified, wherever it is."""
+    """BLOCK: return a verified block from any node."""
     with services.paced_buffers.of(session.whose).buffer() as view:
         length = services.reader.block(line.args[0], view)
         with view[:length] as data:
@@ -151,7 +151,7 @@ def block(services: Services, session: Session, line: Line) -> None:
 
 
 def list_entries(services: Services, session: Session, line: Line) -> None:
-    """LIST: the entries of a directory, the objects of a bucket whose keys begin so, or, of `s3://`, all buckets."""
+    """LIST: list a directory's entries, a bucket's objects under a key prefix, or, for `s3://`, all buckets."""
     send_rows(session, _entries(services, line))
     session.reply()
 
@@ -180,7 +180,7 @@ def _object_row(row: Row) -> dict[str, Any]:
 
 
 def pin_row(pin: Pin) -> dict[str, Any]:
-    """A pin as users see it."""
+    """Return the user-facing JSON form of a pin."""
     return {
         "cid": str(pin.cid), "name": pin.name, "size": pin.size, "sha256": pin.sha256, "replicas": pin.replicas,
         "blocks": pin.blocks, "created": pin.created,
@@ -189,7 +189,7 @@ def pin_row(pin: Pin) -> dict[str, Any]:
 
 
 def pins(services: Services, session: Session, line: Line) -> None:
-    """PINS: what is pinned, newest first."""
+    """PINS: list all pins, newest first."""
     def rows() -> Iterable[dict[str, Any]]:
         after = None
         while page := services.pinning.run(services.pinning.catalog.pins, after, 1000):
@@ -201,7 +201,7 @@ def pins(services: Services, session: Session, line: Line) -> None:
 
 
 def stat(services: Services, session: Session, line: Line) -> None:
-    """STAT: figures of a root or of something inside it."""
+    """STAT: return the size, block count and other details of a root or of a path inside it."""
     found = find(services, line)
     reader = services.reader
     entry = reader.entry(found.cid)
@@ -230,12 +230,12 @@ def stat(services: Services, session: Session, line: Line) -> None:
 
 
 def export(services: Services, session: Session, line: Line) -> None:
-    """EXPORT: a CAR, in parts."""
+    """EXPORT: stream a DAG as a CAR file."""
     found = find(services, line)
     gathered: list[bytes] = []
     blocks = -1
     for piece in services.reader.export(found.cid, session.whose):
-        # A header or a frame's prefix travels with the block that follows it.
+        # Send a header or frame prefix in the same part as the block that follows it.
         if isinstance(piece, bytes):
             gathered.append(piece)
             blocks += 1
@@ -249,7 +249,7 @@ def export(services: Services, session: Session, line: Line) -> None:
 
 
 def explain(services: Services, session: Session, line: Line) -> None:
-    """EXPLAIN: each block, where it should be and where it is."""
+    """EXPLAIN: list each block with the nodes that should hold it and those that do."""
     found = find(services, line)
     summary = handlers_status.Summary(services, found.cid)
     send_rows(session, summary.rows())
@@ -257,19 +257,19 @@ def explain(services: Services, session: Session, line: Line) -> None:
 
 
 def peers(services: Services, session: Session, line: Line) -> None:
-    """PEERS: every member."""
+    """PEERS: list all members."""
     send_rows(session, handlers_status.peer_rows(services))
     session.reply()
 
 
 def status(services: Services, session: Session, line: Line) -> None:
-    """STATUS: health of node and cluster."""
+    """STATUS: report the health of this node and of the cluster."""
     session.reply(wire.dump_json(handlers_status.status(services)))
 
 
 def metrics_text(services: Services, session: Session, line: Line) -> None:
-    """METRICS: Prometheus text, gauges brought up to date."""
+    """METRICS: refresh the gauges, and return all metrics in the Prometheus text format."""
     handlers_status.refresh_gauges(services)
     handlers_status.refresh_limits(services)
-    services.local.run(importlib.import_module, "prometheus_client")  # at first it takes longer than others may wait
+    services.local.run(importlib.import_module, "prometheus_client")  # the first import would stall the event loop
     session.reply(metrics.render())

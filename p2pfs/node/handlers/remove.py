@@ -1,4 +1,4 @@
-"""Handlers of UNPIN, REMOVE and RESTORE: names and versions go, and come back as long as their blocks are kept."""
+"""Handles UNPIN, REMOVE and RESTORE, which remove names and versions and restore them while their blocks exist."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ from p2pfs.node.meta import versions
 
 WILD = frozenset("*?[")
 ANSWER_BYTES = wire.MAX_MESSAGE // 2
-"""An answer to UNPIN names no more than fits; all of them are removed."""
+"""Size limit of an UNPIN response. Pins that do not fit into it are removed nevertheless."""
 
 
 class RemoveRequest(NamedTuple):
-    """What is to go, as the body of REMOVE says it."""
+    """The body of a REMOVE request."""
 
     ref: str
     keep_last: int = 0
-    """So many versions of a name stay, the newest."""
+    """Keep this many of the newest versions of a name."""
     older_than_s: float = 0
-    """What was stored later stays."""
+    """Remove only versions older than this."""
     dry_run: bool = False
     patterns: bool = False
-    """What nothing is called may be a shell's pattern for names."""
+    """Treat `ref` as a glob pattern if no pin has exactly that name."""
 
     @classmethod
     def parse(cls, body: bytes) -> RemoveRequest:
-        """Raises UsageError, ProtocolError."""
+        """Parse and validate the body. Raises UsageError, ProtocolError."""
         given = {name: value for name, value in wire.parse_json(body, dict).items() if value is not None}
         if "ref" not in given or any(type(value) not in _KINDS.get(name, ()) for name, value in given.items()):
             raise errors.UsageError(f"ref says what is to be removed; {', '.join([*_KINDS][1:])} may say more")
@@ -54,7 +54,7 @@ _KINDS: dict[str, tuple[type, ...]] = {
 
 
 def unpin(services: Services, session: Session, line: Line) -> None:
-    """UNPIN: removes a name with all its versions, every pin of a CID, or an object."""
+    """UNPIN: remove a name with all its versions, every pin of a CID, or an object."""
     told, size = [], 0
     for row in _remove(services, RemoveRequest(line.args[0])):
         size += len(wire.dump_json(row))
@@ -64,13 +64,13 @@ def unpin(services: Services, session: Session, line: Line) -> None:
 
 
 def remove(services: Services, session: Session, line: Line) -> None:
-    """REMOVE: as UNPIN, and what else the body says; each pin as it goes."""
+    """REMOVE: like UNPIN, with the options of `RemoveRequest`. Streams a row for each removed pin."""
     send_rows(session, _remove(services, RemoveRequest.parse(session.body())))
     session.reply()
 
 
 def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]:
-    """Remove it, and tell of each pin that went, of a name the newest version first."""
+    """Perform the removal and yield a row for each removed pin, newest version of each name first."""
     try:
         found = names(services).find(wish.ref)
     except errors.NotFound:
@@ -102,17 +102,17 @@ def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]
 
 
 def _names_like(services: Services, wish: RemoveRequest) -> list[str]:
-    """Of what nothing is called: the names that it fits, if it is a pattern."""
+    """Return the names that match a REF that was not found, if it is a pattern."""
     pinning = services.pinning
     if not wish.patterns or not WILD & set(wish.ref):
         return []
     if pinning.run(pinning.catalog.find_removed, name=wish.ref):
-        return []  # `report[1]` was a name a moment ago: who removes it twice does not mean `report1`
+        return []  # `report[1]` was a name a moment ago: removing it twice must not remove `report1`
     return list(versions.names_like(pinning, wish.ref))
 
 
 def _bury(services: Services, wish: RemoveRequest, pins: Iterable[Pin]) -> Iterator[dict[str, Any]]:
-    """Tombstones for those of the pins that are to go, which come newest first."""
+    """Write tombstones for the pins that the request selects. `pins` must be ordered newest first."""
     pinning = services.pinning
     oldest = services.clock.require_ms() / 1000 - wish.older_than_s if wish.older_than_s else 0
     going = [pin for pin in islice(pins, wish.keep_last, None) if not wish.older_than_s or pin.created < oldest]
@@ -125,7 +125,7 @@ def _bury(services: Services, wish: RemoveRequest, pins: Iterable[Pin]) -> Itera
 
 
 def restore(services: Services, session: Session, line: Line) -> None:
-    """RESTORE: pins again the newest version of a name that was removed, or every removed pin of a CID."""
+    """RESTORE: pin again the newest removed version of a name, or every removed pin of a CID."""
     records = find_to_restore(services, line.args[0])
     ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
     with running(session, ingest):
@@ -140,16 +140,16 @@ def restore(services: Services, session: Session, line: Line) -> None:
 
 
 def find_to_restore(services: Services, ref: str) -> list[Pin]:
-    """As `to_restore`; the other members are asked before nothing is found."""
+    """Like `to_restore`, but catches up with the other members before raising NotFound."""
     try:
         return to_restore(services, ref)
     except errors.NotFound:
-        services.anti_entropy.catch_up()  # it may have been removed at another node, a moment ago
+        services.anti_entropy.catch_up()  # it may have just been removed on another node
         return to_restore(services, ref)
 
 
 def to_restore(services: Services, ref: str) -> list[Pin]:
-    """The tombstones that a REF means; live pins, where there are none any more. Raises NotFound."""
+    """Return the tombstones that a REF refers to, or its live pins if there are none. Raises NotFound."""
     pinning, catalog = services.pinning, services.pinning.catalog
     try:
         cid = CID.parse(ref.removeprefix("ipfs://").removeprefix("/ipfs/"))

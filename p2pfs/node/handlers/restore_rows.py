@@ -1,4 +1,4 @@
-"""Writes rows from a backup, or conflicts, to the ledger as `core.meta.restore` plans, once their blocks are replicated."""
+"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `core.meta.restore` plans."""
 
 from __future__ import annotations
 
@@ -22,51 +22,52 @@ from p2pfs.node.transfer.ingest import Ingest
 log = logging.getLogger(__name__)
 
 ATTEMPTS = 8
-"""For one row, while clients write the same key."""
+"""Maximum number of attempts for one row while clients write the same key."""
 SUBMIT_BYTES = 128 * 1024
 
 
 @dataclass
 class Item:
-    """A row on its way into the ledger."""
+    """A row to be written to the ledger, and its outcome."""
 
     row: Row
     conflict: Row | None = None
-    """Where it comes from; removed by the transaction that writes it."""
+    """The conflict that the row comes from. The transaction that writes the row removes it."""
     outcome: str = ""
-    """Empty while it is pending."""
+    """Empty while the item is pending."""
     reason: str = ""
     displaced: int = 0
-    """Rows that became conflicts to make room for it."""
+    """Number of existing rows that it displaced and that were kept as conflicts."""
     attempts: int = 0
 
     @property
     def removed_seq(self) -> int | None:
-        """Not None if it is the removal of a row."""
+        """The sequence number of the row to remove, or None if the item is not a removal."""
         return None if self.conflict is None else conflicts.removed_seq(self.conflict)
 
     def result(self) -> dict[str, str | int]:
-        """For the client."""
+        """Return the item's row in the response."""
         return {
             **restore.describe(self.row), "outcome": self.outcome, "reason": self.reason, "displaced": self.displaced,
         }
 
 
 class Restorer:
-    """One import or restore."""
+    """Applies the rows of one import or restore."""
 
     def __init__(self, services: Services, session: Session, policy: MergePolicy, history: str) -> None:
-        """`history`: what is displaced becomes a conflict of this history."""
+        """Displaced rows are kept as conflicts under the name `history`."""
         self._services = services
         self._session = session
         self._policy = policy
         self._history = history
 
     def apply(self, items: list[Item], is_partial: bool = True) -> None:
-        """Give each item its outcome; those of one key in their order. Raises TooFewNodes, NoSpace, Unready.
+        """Apply the items and set their outcomes, keeping the order within each key.
 
-        Without `is_partial`, the versions behind one whose blocks are missing count as missing, too: the caller will
-        send the blocks, and until then an older version must not become the current one.
+        Without `is_partial`, the versions that follow one with missing blocks count as missing too: the caller will
+        send the blocks, and until then an older version must not become the current one. Raises TooFewNodes, NoSpace,
+        Unready.
         """
         for item in items:
             self._prepare(item)
@@ -118,7 +119,7 @@ class Restorer:
         return self._services.keeping.read(lambda reader: [plan(reader, item) for item in items])
 
     def _write(self, items: list[Item]) -> None:
-        """One attempt for each; they are of different keys."""
+        """Make one attempt to write each item. The items must have distinct keys."""
         planned: list[tuple[Item, Plan, Change]] = []
         for item, plan in zip(items, self._plans(items), strict=True):
             change = self._change(item, plan)
@@ -153,15 +154,15 @@ class Restorer:
 
     @staticmethod
     def _preserved(item: Item, plan: Plan) -> tuple[Row, ...]:
-        """An import that replaces an older object repeats an overwrite that a client made; all else is kept."""
+        """Return the displaced rows to keep: all, unless an import merely replays a client's overwrite."""
         return plan.displaced if item.conflict is not None or plan.is_forced else ()
 
 
 def submit(services: Services, changes: list[Change]) -> Iterator[int | RowKey]:
-    """The outcomes of any number of changes. Raises NoSpace if the leader's disk is full."""
+    """Submit any number of transactions and yield their outcomes. Raises NoSpace if the leader's disk is full."""
     for batch in _messages(changes):
         for outcome in services.proposer.submit(batch):
-            if outcome == RowKey(FULL):  # with a bucket it is a quota, which concerns that change alone
+            if outcome == RowKey(FULL):  # with a bucket it would be a quota, which affects only that transaction
                 check_quota(outcome)
             yield outcome
 

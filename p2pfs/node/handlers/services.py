@@ -1,4 +1,4 @@
-"""What the handlers of verbs work with: the parts of a node, put together by `node.py`."""
+"""Bundles the node components that request handlers use. `node.py` wires them together."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ from p2pfs.node.transfer.small_reads import SmallReader
 
 
 class Running(NamedTuple):
-    """A store or get that runs."""
+    """A transfer in progress."""
 
     kind: str
     ref: str
-    """What is got; empty for what comes in."""
+    """The REF being read; empty for uploads."""
     since: float
-    """Wall clock in seconds."""
+    """Start time, in Unix seconds."""
 
 
 @dataclass
 class Services:
-    """One of each; `config` is replaced on SIGHUP."""
+    """The components of one node. `config` is replaced on SIGHUP."""
 
     config: Config
     caller: Caller
@@ -51,11 +51,11 @@ class Services:
     started: float
     local: LocalStore
     own_buffers: BufferPool
-    """For what this node began itself: stores, gets."""
+    """Buffers for the stores and gets that this node coordinates."""
     serve_buffers: BufferPool
-    """For answering members; never held while waiting for a peer."""
+    """Buffers for serving members. They are never held while waiting for a peer."""
     paced_buffers: BufferPool
-    """For streams whose pace a client sets."""
+    """Buffers for streams that are paced by a client."""
     cluster: Cluster
     gossip: Gossip
     clock: ClusterClock
@@ -76,4 +76,4 @@ class Services:
     doors: GatewayProcesses
     s3_door: GatewayProcesses
     running: dict[Session, Running] = field(default_factory=dict)
-    """The stores and gets of this moment, for TRANSFERS."""
+    """The transfers in progress, for TRANSFERS."""

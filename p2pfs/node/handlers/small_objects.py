@@ -1,4 +1,4 @@
-"""WRITE and OBJECTS: small objects for the S3 door, many in one message, so that they share syncs and round trips."""
+"""Handles WRITE and OBJECTS, which batch the S3 gateway's small objects to share fsyncs and round trips."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from p2pfs.node.meta.proposer import check_quota
 from p2pfs.node.transfer.replicate import Copies
 
 MAX_OBJECTS = 32
-"""Of one answer."""
+"""Maximum number of objects in one response."""
 
 
 def write(services: Services, session: Session, line: Line) -> None:
-    """WRITE: keep contents durably; then make the changes that came with them, whose first row gets the content's name.
+    """WRITE: store the contents durably, then commit their transactions with each content's CID in the first row.
 
-    What fails is told for each.
+    Errors are reported separately for each object.
     """
     wanted = object_batch.unpack(session.body())
     contents = [data for _, data in wanted if data is not None]
@@ -62,12 +62,12 @@ def _keep(services: Services, contents: list[memoryview]) -> list[tuple[CID, Cop
         copies, members = config.cluster.replicas, cluster.order(0)
         quorum = min(copies, cluster.quorum(config.cluster.write_quorum))
         kept = services.replicator.put_small(blocks, cluster.limited(copies), quorum)
-        if cluster.order(0) == members:  # else others own them by now, and who was alone is so no more
+        if cluster.order(0) == members:  # otherwise the owners have changed, or a lone node now has peers
             return [(cid, it) for (cid, _), it in zip(blocks, kept, strict=True)]
 
 
 def _named(change: Change, kept: dict[str, Any]) -> Change:
-    """With the content's name in the first row."""
+    """Return the transaction with the content's CID added to its first row."""
     (place, value), *others = change.rows or ((RowKey(""), None),)
     if value is None:
         raise errors.ProtocolError("the first row of a change in WRITE is the one that names the content")
@@ -78,7 +78,7 @@ def _named(change: Change, kept: dict[str, Any]) -> Change:
 
 
 def objects(services: Services, session: Session, line: Line) -> None:
-    """OBJECTS: the newest versions of some keys; with their content where that is wanted, small and soon at hand."""
+    """OBJECTS: return the newest version of each key, with its content if requested, small and quickly available."""
     wishes = wire.parse_json(session.body(), list)
     try:
         places = [(RowKey(OBJECT, str(bucket), str(key)), bool(is_read)) for bucket, key, is_read in wishes]

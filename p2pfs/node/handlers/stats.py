@@ -1,4 +1,4 @@
-"""SHARDS and TRAFFIC: what a picture of the cluster needs. Who is asked asks the others, for a short while."""
+"""Handles SHARDS and TRAFFIC, the data for cluster charts. The node queries its peers with a short timeout."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 def shards(services: Services, session: Session, line: Line) -> None:
-    """SHARDS: a character for each."""
+    """SHARDS: return the state of each shard as one character."""
     found = [services.audit.shards]
     shortage = None
     if is_about_all(line):
@@ -28,13 +28,13 @@ def shards(services: Services, session: Session, line: Line) -> None:
         found += told
         shortage = find_shortage(services.cluster.members(), silent, services.config.cluster.replicas)
     merged = stats.worst(found)
-    if shortage is not None:  # No shard has all its replicas then, also before the audits have counted again.
+    if shortage is not None:  # no shard is fully replicated then, even before the audits have recounted
         merged = merged.replace(stats.WHOLE, stats.BELOW)
     session.reply(merged.encode("ascii"))
 
 
 def traffic(services: Services, session: Session, line: Line) -> None:
-    """TRAFFIC: the last hour."""
+    """TRAFFIC: return the traffic of the last hour."""
     found = [services.traffic.hour()]
     if is_about_all(line):
         found += ask_all(services, line.verb.name, stats.parse_traffic)[0]
@@ -42,7 +42,7 @@ def traffic(services: Services, session: Session, line: Line) -> None:
 
 
 def is_about_all(line: Line) -> bool:
-    """Is the whole cluster meant, not this node? Raises UsageError."""
+    """Report whether the request's scope is the cluster rather than this node. Raises UsageError."""
     scope: str = line.args[0]
     if scope not in ("node", "cluster"):
         raise errors.UsageError(f"{line.verb.name} is about the node or the cluster, not {scope[:40]!r}")
@@ -50,7 +50,10 @@ def is_about_all(line: Line) -> bool:
 
 
 def ask_all(services: Services, verb: str, parse: Callable[[bytes], T]) -> tuple[list[T], set[str]]:
-    """What the others say of themselves, and the ids of those that do not answer. Who lacks the verb is in neither."""
+    """Query all live peers, and return their responses and the IDs of those that did not respond.
+
+    A peer that does not know the verb appears in neither.
+    """
     found: list[T] = []
     peers = services.cluster.live_peers()
     silent = {peer.member.id for peer in peers}

@@ -1,4 +1,4 @@
-"""What this node tells about itself and the cluster: EXPLAIN, PEERS, STATUS, and the gauges of METRICS."""
+"""Builds the reports for EXPLAIN, PEERS and STATUS, and updates the gauges for METRICS."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from p2pfs.version import VERSION
 
 EXPLAIN_AT_ONCE = 512
 LOW_SHARE = 0.1
-"""A node with less than this part of its room left is nearly full."""
+"""A node counts as nearly full when less than this fraction of its space is free."""
 
 
 class Summary:
-    """EXPLAIN of one root: rows first, then what they add up to."""
+    """Produces the EXPLAIN output for one root: first the rows, then their totals."""
 
     def __init__(self, services: Services, root: CID) -> None:
         self._services = services
@@ -44,7 +44,7 @@ class Summary:
         self._wanted = max(1, min(self._replicas, sum(not member.drains for member in cluster.members())))
 
     def rows(self) -> Iterator[dict[str, Any]]:
-        """One row a distinct block, depth first."""
+        """Yield one row for each distinct block, depth first."""
         batch: list[Visit] = []
         for visit in self._services.reader.walk(self._root):
             batch.append(visit)
@@ -73,7 +73,7 @@ class Summary:
             }
 
     def result(self) -> dict[str, Any]:
-        """What the rows add up to."""
+        """Return the totals. Call this after consuming `rows`."""
         cluster = self._services.cluster
         away = [member.name for member in cluster.absent()] + [cluster.name_of(id) for id in self._silent]
         return {
@@ -97,7 +97,7 @@ class Summary:
 
 
 def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
-    """One row a member, by name."""
+    """Yield one row for each member, sorted by name."""
     cluster = services.cluster
     since = time.time() - time.monotonic()
     for member, _, seen, rtt_s, _ in sorted(cluster.membership.known(), key=lambda known: known.member.name):
@@ -117,7 +117,7 @@ def peer_rows(services: Services) -> Iterator[dict[str, Any]]:
 
 
 def status(services: Services) -> dict[str, Any]:
-    """Health of node and cluster as this node sees it; docs/MONITORING.md explains each field."""
+    """Return this node's view of its own and the cluster's health. docs/MONITORING.md explains each field."""
     cluster, config = services.cluster, services.config
     members = cluster.members()
     usage = services.local.usage()
@@ -153,7 +153,7 @@ def _possible(services: Services, shortage: Shortage | None) -> int:
 
 
 def _remarks(services: Services, free: int, counts: Counts) -> list[str]:
-    """What will become a trouble, and is none for the data yet."""
+    """Return warnings about conditions that do not endanger data yet, but will cause problems."""
     remarks = []
     for member in services.cluster.members():
         is_self = member.id == services.cluster.id
@@ -186,8 +186,9 @@ def _resident_bytes() -> int:
 
 
 def refresh_audit_gauges(figures: Figures) -> None:
-    """What the audit has found by now."""
-    # Not at the end of a comparison of all: repair goes on after it, and the next one may be an hour away.
+    """Set the gauges from the audit's current figures."""
+    # Setting them only after a full comparison would not do: repair continues afterwards, and the next comparison may
+    # be an hour away.
     metrics.LEFT_BYTES.set(figures.missing_bytes)
     metrics.LIVE_BLOCKS.set(figures.live_blocks)
     metrics.BELOW_BLOCKS.set(figures.below_blocks)
@@ -197,7 +198,7 @@ def refresh_audit_gauges(figures: Figures) -> None:
 
 
 def refresh_gauges(services: Services) -> None:
-    """Bring up to date what is not counted as it happens."""
+    """Update the gauges that are sampled rather than counted as events happen."""
     refresh_audit_gauges(services.audit.figures)
     oldest_s = services.scrub.oldest_s()
     metrics.SCRUB_OLDEST.set(math.inf if oldest_s is None else oldest_s)
@@ -217,7 +218,7 @@ def refresh_gauges(services: Services) -> None:
     problems = own_problems(services)
     for verdict in VERDICTS[1:]:
         metrics.PROBLEMS.labels(verdict).set(sum(it.verdict == verdict for it in problems))
-    if not me.fault:  # or the one answer that says so would wait for that disk
+    if not me.fault:  # otherwise the scrape that reports the failed disk would block on it
         metrics.FREE_BYTES.set(services.local.run(services.local.store.free_bytes))
         metrics.QUARANTINED.set(services.local.run(services.local.store.quarantined))
 
@@ -238,7 +239,7 @@ def _refresh_raft(services: Services) -> None:
 
 
 def refresh_limits(services: Services) -> None:
-    """What the figures are to be compared with: alert rules need no copy of each node's configuration."""
+    """Export the configured limits, so that alert rules need not duplicate each node's configuration."""
     config = services.config
     metrics.AUDIT_INTERVAL.set(config.repair.audit_interval)
     metrics.SCRUB_PERIOD.set(config.storage.scrub_period)

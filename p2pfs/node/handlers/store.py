@@ -1,4 +1,4 @@
-"""Handler of STORE: a request that streams in, progress out, a receipt at the end."""
+"""Handles STORE, which reads streamed content, reports progress, and responds with a receipt."""
 
 from __future__ import annotations
 
@@ -29,14 +29,16 @@ OPTIONS: dict[str, type] = {
     "name": str, "replicas": int, "chunker": str, "hash": str, "dry_run": bool, "role": str,
     "pinned": bool, "sha256": bool,
 }
-"""`role`: for whom it is, where an HTTP door asks for somebody who has fewer rights than it.
-
-`pinned`: false for content that a bucket is going to keep. `sha256`: false where nobody needs the file's own.
+"""`role`: the end user's role, when a gateway acts for a user with fewer rights than its own.
+`pinned`: false for content that a bucket will reference. `sha256`: false if the whole file's digest is not needed.
 """
 
 
 def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -> dict[str, Any]:
-    """The JSON options of IMPORT, and with `more` of STORE; null counts as absent. Raises UsageError, ProtocolError."""
+    """Parse the JSON options of IMPORT, or with `more` those of STORE. Raises UsageError, ProtocolError.
+
+    A null value counts as absent.
+    """
     known = {**OPTIONS, **more}
     options = {key: value for key, value in wire.parse_json(body, dict).items() if value is not None}
     for key, value in options.items():
@@ -56,12 +58,12 @@ def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -
 
 
 def rights_of(session: Session, options: dict[str, Any]) -> Right:
-    """What those may for whom it is."""
+    """Return the caller's rights, limited to the role that it acts for."""
     return session.party.rights & ROLES[options.get("role", "admin")]
 
 
 def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
-    """An ingest with the wanted durability, limited by the number of members."""
+    """Create an ingest with the requested replica count, limited by the number of members."""
     config, cluster = services.config, services.cluster
     copies: int = options.get("replicas", config.cluster.replicas)
 
@@ -79,10 +81,10 @@ def new_ingest(services: Services, options: dict[str, Any]) -> Ingest:
 
 @contextlib.contextmanager
 def running(session: Session, ingest: Ingest) -> Iterator[None]:
-    """Send progress while the body runs; a client that went away ends it. Want of room takes back what was written."""
+    """Report progress while the `with` block runs. A client disconnect aborts it, and NoSpace rolls back its writes."""
     with reporting(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail):
         try:
-            ingest.local.await_count()  # before it holds buffers, for which those who read wait
+            ingest.local.await_count()  # wait before taking buffers, which readers also need
             yield
             ingest.join()
         except errors.NoSpace:
@@ -93,7 +95,7 @@ def running(session: Session, ingest: Ingest) -> Iterator[None]:
 
 
 def store(services: Services, session: Session, line: Line) -> None:
-    """STORE: build and place the tree, then pin its root."""
+    """STORE: build and replicate the DAG, then pin its root."""
     options = read_options(session.body(), store_expiry.OPTIONS)
     store_expiry.check(services, rights_of(session, options), options)
     session.title = options.get("name", "")
@@ -104,7 +106,7 @@ def store(services: Services, session: Session, line: Line) -> None:
         link, sha256 = Tree(session, ingest, paced, options.get("sha256", True)).read()
         ingest.join()
         renew(services, ingest)
-        # A directory is as big as the files in it.
+        # A directory's size is the total size of its files.
         link = link._replace(size=ingest.bytes)
         receipt = {
             "cid": str(link.cid), "name": options.get("name", ""), "size": link.size, "sha256": sha256,
@@ -123,7 +125,7 @@ def store(services: Services, session: Session, line: Line) -> None:
 
 
 def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:
-    """The record for a root; it gets its stamp when it is made."""
+    """Return the pin record for a root. `make_pins` sets its timestamp."""
     return Pin(
         cid=link.cid, name=options.get("name", ""), size=link.size, sha256=sha256,
         replicas=options.get("replicas", services.config.cluster.replicas), blocks=blocks,
@@ -133,6 +135,6 @@ def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any]
 
 
 def _created(services: Services, name: str) -> int:
-    """Now; but later than the version before, which may be of the same second, or of a clock that is ahead a little."""
+    """Return the current time, but later than the previous version (of the same second, or a slightly fast clock)."""
     now, last = services.clock.stamp_ms() // 1000, services.pinning.run(services.pinning.catalog.find_name, name)
     return now if last is None or last.created >= now + CLOCKS_DIFFER_S else max(now, last.created + 1)

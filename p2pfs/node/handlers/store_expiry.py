@@ -1,4 +1,4 @@
-"""What STORE can be told about the life of what it stores, and of the versions before it."""
+"""Implements the retention options of STORE: expiry of the new pin, and pruning of older versions."""
 
 from __future__ import annotations
 
@@ -13,16 +13,19 @@ from p2pfs.node.members.peer import Peer
 from p2pfs.node.meta import versions
 
 OPTIONS: dict[str, type] = {"keep": int, "expires_s": float}
-"""`keep`: so many versions of the name stay, this one among them.
-
-`expires_s`: in so many seconds the pin is removed by itself.
+"""`keep`: the number of versions of the name to keep, including the new one.
+`expires_s`: the number of seconds after which the pin is removed automatically.
 """
 MAX_EXPIRES_S = 100 * 366 * 24 * 3600
 ASK_S = 2.0
 
 
 def check(services: Services, may: Right, options: dict[str, Any]) -> None:
-    """Before anything is sent. Raises UsageError, Forbidden for who may not remove, Refused beside older members."""
+    """Validate the retention options before any content is sent.
+
+    Raises UsageError; Forbidden if `keep` is given by a caller who may not remove; Refused if a member is too old to
+    support expiry.
+    """
     count, expires_s = options.get("keep"), options.get("expires_s")
     if count is None and expires_s is None:
         return
@@ -41,7 +44,7 @@ def check(services: Services, may: Right, options: dict[str, Any]) -> None:
 
 
 def _older_members(services: Services) -> str:
-    """Names of members that answer and do not know the verb ROOM: it came together with pins that expire."""
+    """Return the names of reachable members that do not know ROOM, which was introduced together with pin expiry."""
     found: list[str] = []
 
     def ask(peer: Peer) -> None:
@@ -62,6 +65,6 @@ def _older_members(services: Services) -> str:
 
 
 def keep(services: Services, name: str, count: int) -> None:
-    """Remove all but the newest versions of a name."""
+    """Remove all but the newest `count` versions of a name."""
     older = islice(versions.live(services.pinning, name), count, None)
     versions.bury(services.pinning, list(older), services.cluster.id)

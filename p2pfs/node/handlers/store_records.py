@@ -1,4 +1,4 @@
-"""What a client sends in a STORE: files, directories and links as records."""
+"""Parses the record stream of a STORE request: files, directories and symlinks."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from p2pfs.tree import Unread, attributes_of
 
 MAX_DEPTH = 512
 BEFORE_ALL = ("PART", "LIVE", "META")
-"""Records that begin nothing."""
+"""Records that do not start an entry."""
 
 
 class Tree:
-    """Reads the node record of a STORE: a file, a directory with all below it, or a link."""
+    """Reads the root entry of a STORE: a file, a directory tree or a symlink."""
 
     def __init__(self, session: Session, ingest: Ingest, paced: Buffers, wants_sha256: bool) -> None:
         self._session = session
@@ -33,14 +33,14 @@ class Tree:
         self._wants_sha256 = wants_sha256
         self._root: list[tuple[Link, str | None]] = []
         self._folders: list[Folder] = []
-        self._names: list[bytes] = []  # of the folders, for messages
+        self._names: list[bytes] = []  # of the open directories, for messages
         self._is_live = False
         self._attributes = b""
-        """Of what begins next."""
+        """Attributes of the next entry."""
         self._is_dropped = False
 
     def read(self) -> tuple[Link, str | None]:
-        """The root's link, and the plain SHA-256 of a file. Raises whatever a part of it met."""
+        """Return the root's link and, for a file, its plain SHA-256. Re-raises the error of any entry."""
         while True:
             record = self._session.next_record()
             self._ingest.check()
@@ -113,7 +113,7 @@ class Tree:
         path = b"/".join([*self._names, name])
 
         def new_file(found: os.stat_result) -> FileIngest:
-            # As it is now: what was written since the client looked has another time.
+            # Use the current attributes: the file may have been modified since the client looked at it.
             attributes = _attributes(*attributes_of(found)) if keeps_attributes else b""
             return self._new_file(attributes, may_fail=self._is_live)
 
@@ -159,7 +159,7 @@ def _attributes(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
 
 
 class Parts:
-    """The PARTs of a file up to its END, read piece by piece."""
+    """Reads a file's PART records, up to its END, as a byte stream."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -168,7 +168,7 @@ class Parts:
         self.is_dropped = False
 
     def read_into(self, view: memoryview) -> int:
-        """Some bytes into the view; their number, 0 at the end."""
+        """Read into `view` and return the number of bytes read, or 0 at the end of the file."""
         if not self._left and not self._next():
             return 0
         count = min(len(view), self._left)

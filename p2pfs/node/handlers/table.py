@@ -1,4 +1,4 @@
-"""One handler a verb. What rights a verb needs is in its row of `core.protocol.verbs.VERBS`; the server checks them."""
+"""Maps each wire verb to its handler. The server checks the rights listed in `core.protocol.verbs.VERBS`."""
 
 from __future__ import annotations
 
@@ -116,6 +116,9 @@ HANDLERS: dict[str, Handler] = {
 
 
 def bind(services: Services) -> dict[str, Callable[[Session, Line], None]]:
-    """The handlers for a server, with a node's parts filled in."""
-    shown = {name: list_versions.shown(handler) if name in list_versions.KINDS else handler for name, handler in HANDLERS.items()}
+    """Return the handlers bound to a node's services, for use by a server."""
+    shown = {
+        name: list_versions.shown(handler) if name in list_versions.KINDS else handler
+        for name, handler in HANDLERS.items()
+    }
     return {name: functools.partial(handler, services) for name, handler in shown.items()}
