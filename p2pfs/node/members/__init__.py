@@ -1,1 +1,1 @@
-"""Who is there, and how to reach them."""
+"""Cluster membership and the connections to peers."""

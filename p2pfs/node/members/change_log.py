@@ -1,4 +1,4 @@
-"""What the log says when members change: each change at first, and no flood of lines about one that flips."""
+"""Logs membership changes, with a rate limit so that a flapping member does not flood the log."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from p2pfs.core.swim.membership import MemberChange
 log = logging.getLogger(__name__)
 
 LINES_A_MINUTE = 6
-"""About one member; what it goes through beyond that is for `[log] level = debug`."""
+"""Limit for each member. Further changes are logged only with `[log] level = debug`."""
 
 
 class MemberChangeLog:
-    """Counts the lines about each member."""
+    """Logs state changes and counts the lines for each member."""
 
     def __init__(self) -> None:
         self._lines: Counter[str] = Counter()
         self._since = -math.inf
 
     def tell(self, change: MemberChange) -> None:
-        """A line, if its state is another one now."""
+        """Log the change if the member's state differs from before."""
         if change.old == change.new:
             return
         now, member = time.monotonic(), change.member

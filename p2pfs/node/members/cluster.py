@@ -1,4 +1,4 @@
-"""Who is there and who owns what: the membership table, placement over it, and the peers to talk to."""
+"""Combines the membership table, shard placement and peer connections into one view of the cluster."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from p2pfs.node.members.peer import Peer
 from p2pfs.node.members.peers import Peers
 
 UNREACHED_S = 120.0
-"""For so long it counts what a member said of how it reaches this node: it says so with each probe."""
+"""How long a member's report on its connectivity to this node stays valid. Every probe repeats the report."""
 
 
 class Cluster:
-    """The cluster as this node sees it now. `changed` is called whenever a row changed."""
+    """This node's current view of the cluster. `changed` must be called whenever a membership row changes."""
 
     def __init__(
         self, membership: Membership, peers: Peers, out_after_s: float, seeks_others: bool = False
     ) -> None:
-        """`seeks_others`: there are seeds, so this node is not alone."""
+        """`seeks_others` means that seeds are configured, so this node is not alone."""
         self.membership = membership
         self.peers = peers
         self.out_after_s = out_after_s
@@ -33,19 +33,18 @@ class Cluster:
         self._ranks: dict[int, tuple[str, ...]] = {}
         self._basis: tuple[tuple[Candidate, ...], tuple[str, ...], bool] = ((), (), False)
         self.unreached: dict[str, Member] = {}
-        """By id, members that reach this node and that it cannot reach."""
+        """Members that can reach this node but that it cannot reach, keyed by ID."""
         self._unreached_by: dict[str, float] = {}
         self._borrowers: dict[str, float] = {}
         self.has_met = False
-        """Some member told who is there, since this node started."""
+        """Whether any member has sent its membership table since this node started."""
         self.has_lost_members = False
-        """This node has had other members, and its list of them is lost."""
+        """Whether this node once had peers but has lost its list of them."""
         self.on_change: Callable[[], None] | None = None
-        """Called when other members may own shards than before, or can be reached, and when this node's disk fails or
-        is back."""
+        """Called when shard ownership or reachability changes, and when this node's disk fails or recovers."""
 
     def changed(self) -> None:
-        """Forget what was derived from the table, where it differs now."""
+        """Recompute the state derived from the membership table, where it has changed."""
         candidates = tuple(sorted(self.membership.owners_candidates(time.monotonic(), self.out_after_s)))
         self.unreached = {member.id: member for member in self.membership.unreached()}
         reachable = tuple(sorted(member.id for member in self.members() if self._answers(member)))
@@ -66,7 +65,7 @@ class Cluster:
         return member.is_reachable and member.id not in self.unreached
 
     def note_unreached_by(self, id: str, is_unreached: bool, is_borrower: bool) -> None:
-        """That member says whether it can connect to this node, and whether it needs our connections to ask us."""
+        """Record whether a member can connect to this node, and whether it depends on reverse dialing."""
         for known, is_so in ((self._unreached_by, is_unreached), (self._borrowers, is_borrower)):
             if is_so:
                 known[id] = time.monotonic()
@@ -75,12 +74,12 @@ class Cluster:
 
     @property
     def unreached_by(self) -> list[Member]:
-        """Members that said lately that they do not reach this node."""
+        """Members that recently reported that they cannot reach this node."""
         return self._lately(self._unreached_by)
 
     @property
     def borrowers(self) -> list[Member]:
-        """Members that said lately that they reach this node by connections of ours alone, or not yet."""
+        """Members that recently reported that they reach this node only by reverse dial, or not yet at all."""
         return self._lately(self._borrowers)
 
     def _lately(self, said: dict[str, float]) -> list[Member]:
@@ -88,18 +87,18 @@ class Cluster:
         return [it for it in self.members() if it.is_reachable and said.get(it.id, -math.inf) > since]
 
     def borrows_of(self, id: str) -> bool:
-        """Is that member reached by connections that it lends?"""
+        """Report whether this node reaches the member over reverse-dialed connections."""
         peer = self.peers.known(id)
         return peer is not None and peer.borrowing.is_usual
 
     # --- members -------------------------------------------------------------------------------------
 
     def members(self) -> list[Member]:
-        """Every row, this node among them, by name."""
+        """Return all members, including this node, sorted by name."""
         return sorted(self.membership.members(), key=lambda member: (member.name, member.id))
 
     def member(self, id: str) -> Member:
-        """The row of a member. Raises NotFound."""
+        """Return a member's row. Raises NotFound."""
         found = self.membership.get(id)
         if found is None:
             raise errors.NotFound(f"no member has the id {id}")
@@ -107,83 +106,83 @@ class Cluster:
 
     @property
     def size(self) -> int:
-        """Members that belong to the cluster, dead ones included until they are forgotten."""
+        """The number of members, including dead ones until they are forgotten."""
         return len(self.membership.members())
 
     @property
     def knows_nobody(self) -> bool:
-        """There are others, and nobody was met yet or is on the list, not even a member that left or was struck."""
+        """Whether other members should exist, but none has been met or is listed, even as left or forgotten."""
         has_others = self.seeks_others or self.has_lost_members
         return has_others and not self.has_met and len(self.membership.snapshot()) == 1
 
     def absent(self) -> list[Member]:
-        """Members that belong to the cluster and do not answer."""
+        """Return the members that are dead but not forgotten."""
         return [member for member in self.members() if member.state == "dead"]
 
     def names(self, ids: Iterable[str]) -> str:
-        """Names for people, in a fixed order."""
+        """Return the members' names as a sorted, comma-separated string."""
         return ", ".join(sorted(self.name_of(id) for id in ids))
 
     def name_of(self, id: str) -> str:
-        """A member's name; its id when it is not known."""
+        """Return a member's name, or its ID if it is unknown."""
         found = self.membership.get(id)
         return found.name if found else id
 
     def peer(self, id: str) -> Peer:
-        """The peer of a member. Raises NotFound."""
+        """Return the `Peer` for a member. Raises NotFound."""
         return self.peers.get(self.member(id))
 
     def live_peers(self) -> list[Peer]:
-        """Every other member that should answer."""
+        """Return all other members that are believed to be reachable."""
         return [self.peers.get(member) for member in self.members() if self._answers(member) and member.id != self.id]
 
     @property
     def is_draining(self) -> bool:
-        """This node is to leave, and what it holds goes with it."""
+        """Whether this node is draining, so that the replicas it holds will leave with it."""
         return self.membership.me.drains
 
     @property
     def takes_nothing(self) -> bool:
-        """The disk of this node fails."""
+        """Whether this node's disk is failing."""
         return bool(self.membership.me.fault)
 
     # --- placement -----------------------------------------------------------------------------------
 
     def limited(self, copies: int) -> int:
-        """That many copies, or as many as there are members that may own a shard (dead ones may, until `out_after`)."""
+        """Cap a replica count at the number of members that may own a shard, including dead ones until `out_after`."""
         return max(1, min(copies, len(self._basis[0])))
 
     def quorum(self, copies: int) -> int:
-        """That many copies, or as many as there are members that do not drain, dead ones included until `forget`.
+        """Cap a write quorum at the number of members that are not draining, including dead ones until `forget`.
 
-        Not limited as long as a node that has seeds knows of nobody: it does not know yet how many they are.
+        There is no cap while a node with seeds knows no other member, because the cluster's size is still unknown.
         """
         if self.knows_nobody:
             return copies
         return max(1, min(copies, sum(not member.drains for member in self.members())))
 
     def order(self, shard: int) -> tuple[str, ...]:
-        """All members that may own a shard in rank order, dead ones included until `out_after`."""
+        """Return all members that may own a shard in rank order, including dead ones until `out_after`."""
         assert self._placement is not None, "changed() was not called yet"
         return self._placement.order(shard)
 
     def ranks(self, shard: int) -> tuple[str, ...]:
-        """Members that can take a block of the shard now, in rank order. Called from native threads too."""
-        known = self._ranks  # as of now: should members change beside us, what we find is not for those that come then
+        """Return the members that can accept a block of the shard now, in rank order. Native threads call it too."""
+        known = self._ranks  # keep this dict: if membership changes meanwhile, our result must not enter the new one
         ranks = known.get(shard)
         if ranks is None:
             ranks = known[shard] = tuple(id for id in self.order(shard) if self._answers(self.member(id)))
         return ranks
 
     def is_avoided(self, id: str) -> bool:
-        """Did it just fail?"""
+        """Report whether a request to this member failed recently."""
         peer = self.peers.known(id)
         return peer is not None and peer.is_avoided
 
     def willing(self, shard: int) -> list[str]:
-        """As `ranks`, those that just failed at the end."""
+        """Like `ranks`, but with recently failed members last."""
         return sorted(self.ranks(shard), key=self.is_avoided)
 
     def owner_peers(self, shard: int, copies: int) -> list[Peer]:
-        """The other members that should hold a shard and can answer."""
+        """Return the other reachable members that should hold a shard."""
         return [self.peer(id) for id in self.ranks(shard)[:copies] if id != self.id]

@@ -1,7 +1,7 @@
-"""Connections of one kind to one member: a few, kept open, discarded after any trouble.
+"""Pools a few persistent connections of one kind to one member.
 
-A connection is used by one greenlet at a time; whatever exception passes through it, it is closed and never used again
-unless the exception is an ordinary answer of the peer. So is one whose answer was not read to its end.
+One greenlet uses a connection at a time. A connection is closed and never reused after any exception other than an
+ordinary error response from the peer, or if its response was not read to the end.
 """
 
 from __future__ import annotations
@@ -17,29 +17,30 @@ from p2pfs.net.connection import Connection
 T = TypeVar("T")
 
 IDLE_S = 120.0
-"""Older idle connections are not used again: the other end closes them after 300 s."""
+"""Connections that were idle for longer are not reused, because the peer closes them after 300 s."""
 
 
 class ConnectionPool:
-    """The connections of one kind to one member."""
+    """A bounded pool of connections to one member."""
 
     def __init__(self, open_one: Callable[[], Connection], most: int, size: Callable[[], int] | None = None) -> None:
-        """`size`: how many may be in use as of now, up to `most`; without it, `most`."""
+        """`size` returns how many connections may currently be in use, up to `most`, which is the default."""
         self._open = open_one
         self._most = most
         self._size = size or (lambda: most)
         self._slots = green.Semaphore(most)
         self._withheld = 0
-        """Slots that nobody may have, since the lane is narrower than it may be."""
+        """Number of slots held back because the pool's current size is below its maximum."""
         self._idle: collections.deque[tuple[float, Connection]] = collections.deque()
         self._busy: set[Connection] = set()
         self._retired = 0
-        """How many times: a connection from before the last time is not used again."""
+        """Number of calls to `retire`. Connections from before the last call are not reused."""
 
     def use(self, use: Callable[[Connection, bool], T], wait_s: float, is_fresh: bool = False) -> T:
-        """Call `use` with a connection of its own, and whether it was used before. Raises DeadlinePassed for none.
+        """Call `use(connection, is_reused)` with exclusive use of a connection.
 
-        `is_fresh`: with one that was not, since those from before have turned out to be dead.
+        `is_fresh` forces a new connection, for when the pooled ones turned out to be dead. Raises DeadlinePassed if
+        none becomes free within `wait_s`.
         """
         self._follow()
         if not self._slots.acquire(timeout=wait_s):
@@ -47,13 +48,13 @@ class ConnectionPool:
         connection, retired = None, self._retired
         try:
             if is_fresh:
-                self.close()  # only now: while we waited for our turn, others may have put theirs back
+                self.close()  # only now: others may have returned theirs while we waited for a slot
             connection, is_reused = self._take()
             self._busy.add(connection)
             return use(connection, is_reused)
         except BaseException as error:
             if connection is not None and not isinstance(error, errors.P2pfsError):
-                connection.is_broken = True  # cut off in the middle
+                connection.is_broken = True  # interrupted in mid-request
             raise
         finally:
             if connection is not None:
@@ -61,7 +62,7 @@ class ConnectionPool:
             self._leave()
 
     def _follow(self) -> None:
-        """Withhold as many slots as the lane is narrower now than it may be, as far as they are free."""
+        """Withhold free slots, or release withheld ones, to match the pool's current size."""
         wanted = self._most - self._size()
         while self._withheld < wanted and self._slots.acquire(blocking=False):
             self._withheld += 1
@@ -70,7 +71,7 @@ class ConnectionPool:
             self._slots.release()
 
     def _leave(self) -> None:
-        # A lane that is used without a pause becomes narrower here.
+        # A pool that is always busy shrinks here.
         if self._withheld < self._most - self._size():
             self._withheld += 1
         else:
@@ -96,21 +97,21 @@ class ConnectionPool:
 
     @property
     def is_open(self) -> bool:
-        """There is a connection, in use or not."""
+        """Whether any connection is open, idle or in use."""
         return bool(self._idle or self._busy)
 
     def close(self) -> None:
-        """Close what is idle; what is in use ends with its user."""
+        """Close the idle connections. Those in use are left to their users."""
         while self._idle:
             self._idle.pop()[1].close()
 
     def retire(self) -> None:
-        """Use none again that is open now, or just being opened; what is in use goes on to the end of its call."""
+        """Never reuse a connection that is open or being opened now. Calls in progress run to completion."""
         self._retired += 1
         self.close()
 
     def sever(self) -> None:
-        """Close what is in use as well: its users get Unreachable at once."""
+        """Close all connections, including those in use, whose users get Unreachable immediately."""
         self.close()
         for connection in list(self._busy):
             connection.close()

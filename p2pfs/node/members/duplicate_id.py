@@ -1,4 +1,4 @@
-"""A second node with our identity: somebody copied a data directory. Whoever started later gives way."""
+"""Detects a second node with this node's identity, as after copying a data directory. The later one gives way."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ from p2pfs.node.members.cluster import Cluster
 log = logging.getLogger(__name__)
 
 AT_ONCE = 4
-"""Addresses that are looked at at once."""
+"""Maximum number of concurrent checks."""
 
 
 class DuplicateIdCheck:
-    """Looks for one wherever others say that this node is, and it is not."""
+    """Probes the foreign addresses at which other members list this node's ID."""
 
     def __init__(
         self, cluster: Cluster, group: green.Group, on_clash: Callable[[errors.IdentityRefused], None]
     ) -> None:
-        """`on_clash` is called when there is one that was there first."""
+        """`on_clash` is called if a duplicate is found that started before this node."""
         self._cluster = cluster
         self._group = group
         self._on_clash = on_clash
         self._looking: set[tuple[str, ...]] = set()
 
     def watch(self, rows: Iterable[Member]) -> None:
-        """Does one of them speak of our id at another address? An old row of ours, or a second node with our key."""
+        """Check rows that list our ID at another address: each is either stale or a second node with our key."""
         me = self._cluster.membership.me
         for row in rows:
             is_news = row.id == me.id and row.addresses != me.addresses and row.addresses not in self._looking
@@ -49,7 +49,7 @@ class DuplicateIdCheck:
         except errors.P2pfsError as error:
             log.info("no second node with our identity at %s: %s", address, error)
             return
-        # The instance begins with the time of start: the later one gives way, whoever notices.
+        # The instance ID begins with the start time, so the later node gives way, whichever one notices.
         if answer.id == self._cluster.id and answer.instance < self._cluster.peers.caller.instance:
             self._on_clash(errors.IdentityRefused(
                 f"{address} has this node's identity (id {self._cluster.id}) and was there first; "

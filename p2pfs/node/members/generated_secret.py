@@ -1,4 +1,4 @@
-"""The secret of a node that has none in its configuration. Without it, S3 access keys cannot be decrypted."""
+"""Generates and stores the secret of a node that has none configured. S3 access keys cannot be decrypted without it."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ log = logging.getLogger(__name__)
 
 FILE = "own-secret"
 COPY = "own-secret.copy"
-"""With a checksum. FILE holds the secret alone, as older versions read it."""
+"""A checksummed copy. FILE holds only the secret, which is what older versions read."""
 
 
 def load_own_secret(data_dir: Path) -> str:
-    """The secret, a new one if there is no file; a missing or damaged file is written again from the other.
+    """Load the secret, or generate one if neither file exists. A missing or damaged file is restored from the other.
 
-    Raises Refused when neither can be used, ConfigError when other users can read them, NoSpace.
+    Raises Refused if neither is usable, ConfigError if other users can read them, and NoSpace.
     """
     plain, copy = _read(data_dir / FILE), _read(data_dir / COPY)
     if plain is None and copy is None:
@@ -60,7 +60,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _set_aside(path: Path, content: bytes) -> None:
-    """It may be no damage, but the right secret, which an operator has put back."""
+    """Quarantine a differing file: it may not be damaged, but hold the right secret, restored by an operator."""
     kept = path.parent / QUARANTINE / f"{path.name}.{int(time.time())}"
     kept.parent.mkdir(mode=0o700, exist_ok=True)
     write_atomically(kept, content)

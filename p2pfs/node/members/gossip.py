@@ -1,6 +1,6 @@
-"""Drives the membership table: probes, indirect probes, and push/pull.
+"""Runs the SWIM protocol for the membership table: probes, indirect probes and push/pull exchanges.
 
-The rules are `core/swim/membership.py`; here are only the connections and the clock.
+The rules are in `core/swim/membership.py`; this module adds only the connections and the clock.
 """
 
 from __future__ import annotations
@@ -29,17 +29,18 @@ log = logging.getLogger(__name__)
 ROWS_A_PING = 24
 MESSAGE_S = 5.0
 MEETINGS = 8
-"""Members that others told of and that are being met at once."""
+"""Maximum number of unconfirmed members that are probed concurrently."""
 MEET_S = 0.1
 SLICE = 64
-"""Rows that are merged before others have their turn: a millisecond."""
+"""Number of rows merged before yielding to other greenlets; about a millisecond of work."""
 AHEAD_LOG_S = 60.0
 
 
 class Gossip:
-    """The greenlets that keep the table true.
+    """The greenlets that keep the membership table up to date.
 
-    `on_change` gets every change of state, once; `on_revoke` is called when ids were revoked. Both may wait for a disk.
+    `on_change` receives every state change once, and `on_revoke` is called when IDs are revoked. Both may wait for disk
+    I/O.
     """
 
     def __init__(
@@ -61,32 +62,32 @@ class Gossip:
         self._ahead_logged = -math.inf
         self._telling = MemberChangeLog()
         self._due = math.inf
-        """When the next tick should come."""
+        """When the next tick is due."""
 
     def start(self) -> None:
-        """Begin to probe, and to look for somebody as long as nobody is known."""
+        """Start probing members, and contacting seeds while members are missing."""
         self._group.loop("tick", self._tick)
         self._group.loop("probe", self._probe_next)
         self._group.loop("meet", self._meet)
         self._group.loop("seeds", self._seeking.seek)
 
     def renew_seeds(self, seeds: tuple[str, ...]) -> None:
-        """The configuration names these now: look there at once."""
+        """Replace the configured seeds, and contact them immediately."""
         self.cluster.seeks_others = bool(seeds)
         self._seeking.renew(seeds)
         self._group.spawn("new-seeds", self._seeking.seek)
 
     def stop(self) -> None:
-        """End. The others notice by themselves: a node that is restarted has not left."""
+        """Stop without announcing it, because a restarting node has not left. The others notice by probing."""
         self._group.close()
         self._meetings.close()
 
-    # --- what is heard -------------------------------------------------------------------------------
+    # --- membership messages -------------------------------------------------------------------------
 
     def hear(self, body: bytes, sender_id: str, most: int = MAX_NEWS) -> Member:
-        """Merge the rows of a PING, MEMBERS or an answer to one; the sender's own.
+        """Merge the rows of a PING or MEMBERS request or response, and return the sender's own row.
 
-        `sender_id` is what TLS proved. Raises ProtocolError, IdentityRefused.
+        `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused.
         """
         message = wire.parse_json(body, dict)
         sender, rows = news_from_wire(message, most)
@@ -103,7 +104,7 @@ class Gossip:
         return sender
 
     def hear_all(self, body: bytes, sender_id: str) -> Member:
-        """As `hear`, of a whole table: one at a time, whoever sends them."""
+        """Like `hear`, for a full table. Only one table is merged at a time, regardless of its sender."""
         with self._exchanging:
             return self.hear(body, sender_id, MAX_ROWS)
 
@@ -112,11 +113,11 @@ class Gossip:
         self._doubles.watch(rows)
         for row in rows:
             if row.id == sender_id and self.cluster.membership.get(sender_id) is None:
-                placement.prepare(sender_id)  # here, so that the hub does not stand still for many at once
+                placement.prepare(sender_id)  # one by one, so that many new members do not stall the event loop
         self._report(self.cluster.membership.merge(time.monotonic(), rows, sender_id))
 
     def _of_our_time(self, rows: list[Member], sender_id: str) -> list[Member]:
-        """Without those that nobody could outrank for a day: an incarnation begins with the time of a start."""
+        """Drop rows whose incarnation, which begins at a start time, is so far ahead that it would win for a day."""
         latest = int(time.time() * 1000) + hlc.MAX_AHEAD_MS
         good = [row for row in rows if row.incarnation <= latest]
         if len(good) < len(rows) and time.monotonic() - self._ahead_logged > AHEAD_LOG_S:
@@ -125,12 +126,12 @@ class Gossip:
         return good
 
     def say_news(self, to: Member) -> bytes:
-        """A membership message with what that member may not know yet."""
+        """Return a membership message with the updates that the member may not know yet."""
         membership = self.cluster.membership
         rows = membership.updates(ROWS_A_PING, to.id)
         known = membership.get(to.id)
         if known is not None and known.addresses != to.addresses:
-            # Somebody else has its id, and outranks it: it has to hear so, to find out who was there first.
+            # Another node has the same ID and outranks it. Send that row, so it can check which one started first.
             rows.append(known)
         revoked = revocation.to_wire(membership.revoked_updates())
         is_unreached = to.id in self.cluster.unreached
@@ -138,19 +139,19 @@ class Gossip:
         return wire.dump_json(news_to_wire(membership.me, rows) | revoked | ways)
 
     def say_all(self) -> bytes:
-        """A membership message with every row."""
+        """Return a membership message with the full table."""
         membership = self.cluster.membership
         revoked = revocation.to_wire(membership.revoked.all())
         return wire.dump_json(news_to_wire(membership.me, membership.snapshot()[1:]) | revoked)
 
     def forget(self, id: str) -> None:
-        """Strike a dead member; the others hear of it with the next probes. Raises NotFound, Refused."""
+        """Forget a dead member. The others learn of it through the next probes. Raises NotFound, Refused."""
         self._report([self.cluster.membership.forget(time.monotonic(), id)])
 
     def revoke(self, id: str) -> list[Member]:
-        """Have an id refused everywhere, for good; the members that did not confirm to know of it yet.
+        """Revoke an ID permanently on all nodes, and return the members that have not confirmed it yet.
 
-        Raises NoSpace, Busy, Refused when it is in force and cannot be kept here.
+        Raises NoSpace, Busy or Refused if the revocation is in force but cannot be persisted here.
         """
         self._take_revoked([id])
         asked = {
@@ -162,7 +163,7 @@ class Gossip:
         return [member for member in self.cluster.members() if member.id not in told]
 
     def _tell_revoked(self, peer: Peer, id: str) -> bool:
-        """Does it know afterwards? A version that knows no revocation takes the message, and answers without a list."""
+        """Push the revocation and report whether the peer confirms it. Older versions respond without a list."""
         try:
             answer = self._push(peer)
             self.hear_all(answer, peer.member.id)
@@ -185,7 +186,7 @@ class Gossip:
             self._on_revoke()
 
     def leave(self) -> None:
-        """Tell everybody that this node goes for good: it has given away all that it held."""
+        """Announce that this node, which has been drained, is leaving permanently."""
         self.cluster.membership.leave()
         group = green.Group("leave")
         for peer in self.cluster.live_peers():
@@ -257,15 +258,15 @@ class Gossip:
             self._report(membership.indirect_failed(time.monotonic(), target.id, answers.count(None), is_refused))
 
     def ping(self, peer: Peer, timeout_s: float, busy_s: float = 0.0) -> float:
-        """One probe: our news there, its news here; the seconds that the answer took. Raises P2pfsError.
+        """Probe a peer, exchanging broadcasts, and return the round-trip time in seconds. Raises P2pfsError.
 
-        `busy_s`: so long may an answer take once the host has our question, or the connection to be opened. To give up
-        and begin anew would keep a member that is short of CPU still busier.
+        `busy_s` is the longer timeout that applies once the peer's host has received the request, or while connecting.
+        Giving up and retrying would only add load to a member that is short of CPU.
         """
         longest_s = max(timeout_s, busy_s)
 
         def use(connection: Connection) -> tuple[bytes, float]:
-            begin = time.monotonic()  # once there is a connection: to open one takes several round trips
+            begin = time.monotonic()  # start timing only now, because connecting takes several round trips
             answer = connection.request(
                 "PING", body=self.say_news(peer.member), first_byte_s=longest_s, taken_s=timeout_s
             )
@@ -279,7 +280,7 @@ class Gossip:
         return round_trip_s
 
     def _ask_helper(self, helper: Member, target_id: str) -> bool | None:
-        """Could the helper reach it? None: the helper itself did not say, and the fault may be our own slowness."""
+        """Report whether the helper reached the target. None means no response, so this node may be the slow one."""
         timeout_s = 2 * self.cluster.membership.probe_timeout_s
         try:
             with green.deadline(timeout_s, f"PINGREQ to {helper.name}"):
@@ -292,7 +293,7 @@ class Gossip:
             return False
         except errors.P2pfsError as error:
             log.debug("indirect probe by %s: %s", helper.name, error)
-            # Its host says at once that its node is not there: that is no sign of ours being slow.
+            # A refused connection shows that the helper is down, not that this node is slow.
             return False if _is_refused(error) else None
         return True
 

@@ -1,4 +1,4 @@
-"""The first words on a connection between members: who calls, and who is there."""
+"""Implements the HELLO handshake, in which both ends of a connection between members identify themselves."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from p2pfs.core.swim.member import ID, MAX_TEXT
 from p2pfs.net.connection import Connection
 
 MAX_TIME_MS = 2**53 - 1
-"""Whole numbers that every JSON reader tells apart; later than anybody's clock."""
+"""The largest integer that every JSON parser represents exactly; later than any real clock."""
 _INSTANCE = re.compile(r"[0-9a-f]{16}")
 
 
 class Caller(NamedTuple):
-    """How this node introduces itself."""
+    """The identity that this node presents in HELLO."""
 
     id: str
     name: str
@@ -26,12 +26,12 @@ class Caller(NamedTuple):
 
 
 def new_instance(now: float) -> str:
-    """16 hex digits, larger for later starts: 11 of milliseconds, 5 of chance."""
+    """Return an instance ID of 16 hex digits that sorts by start time: 11 of milliseconds and 5 random ones."""
     return f"{int(now * 1000):011x}"[-11:] + secrets.token_hex(3)[:5]
 
 
 class Hello(NamedTuple):
-    """The answer to HELLO."""
+    """A parsed HELLO response."""
 
     id: str
     instance: str
@@ -40,7 +40,7 @@ class Hello(NamedTuple):
 
 
 def hello(connection: Connection, caller: Caller) -> Hello:
-    """Introduce ourselves; who is there? Raises IdentityRefused, ProtocolError; closes the connection on failure."""
+    """Send HELLO and return the response. Closes the connection on failure. Raises IdentityRefused, ProtocolError."""
     try:
         body = connection.request("HELLO", wire.VERSION, caller.id, caller.instance, int(time.time() * 1000))
         return parse_hello(body)
@@ -50,7 +50,7 @@ def hello(connection: Connection, caller: Caller) -> Hello:
 
 
 def parse_hello(body: bytes) -> Hello:
-    """Check the JSON of a HELLO answer. Raises ProtocolError."""
+    """Parse and validate a HELLO response. Raises ProtocolError."""
     answer = wire.parse_json(body, dict)
     if answer.get("version") != wire.VERSION:
         raise errors.ProtocolError(f"it speaks {str(answer.get('version'))[:40]!r}, this node {wire.VERSION}")

@@ -1,7 +1,7 @@
-"""Who this node is: its key, its certificate under the cluster's authority, and the TLS contexts made of them.
+"""Manages this node's identity: its key, its certificate from the cluster CA, and the TLS contexts built from them.
 
-Without a secret in the configuration a node makes one of its own (`own-secret` in its data directory): it is then a
-cluster of one, on loopback, that no other node can join and no other user of the machine can talk to.
+A node with no configured secret generates one (`own-secret` in its data directory). It is then a single-node cluster on
+loopback, which no other node can join and no other user of the machine can connect to.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ log = logging.getLogger(__name__)
 
 KEY = "identity.pem"
 CLUSTER = "cluster"
-"""The file that names the cluster which a data directory belongs to."""
+"""The file that records which cluster a data directory belongs to."""
 SEALING = b"p2pfs secrets of the ledger, version 1"
 _KEY_ID = re.compile(rb"^id: (\w+)$", re.MULTILINE)
-"""A line after the PEM block of a key. Any 32 bytes are a valid key: without it, a damaged one is another node's."""
+"""Follows a key's PEM block. Any 32 bytes are a valid key, so without it a damaged key would be another node's."""
 
 
 def look_for_data(config: Config) -> None:
-    """Before anything is made in the data directory: is it there? Raises Unready."""
+    """Before writing to the data directory, raise Unready if it should hold this node's data but does not."""
     node = config.node
     service_dir = os.environ.get("STATE_DIRECTORY", node.data_dir)  # systemd.exec(5)
     if is_data_dir(service_dir) and os.path.realpath(service_dir) != os.path.realpath(node.data_dir):
@@ -52,7 +52,7 @@ def look_for_data(config: Config) -> None:
 
 
 def remind_of_id(config: Config, id: str) -> None:
-    """A configuration from before `init` wrote the id down does not tell a disk that is not mounted from a new node."""
+    """Warn if `[node] id` is unset, as in older configurations: an unmounted disk would look like a new node."""
     folder = config.node.data_dir
     if not config.node.id and os.stat(folder).st_dev != os.stat("/").st_dev:
         log.warning(
@@ -62,18 +62,21 @@ def remind_of_id(config: Config, id: str) -> None:
 
 
 class Identity:
-    """Key, certificate and contexts. `prepare` takes a changed secret over, which is how secrets are rotated."""
+    """The node's key, certificate and TLS contexts. Secrets are rotated by calling `prepare` with the new ones."""
 
     def __init__(self, data_dir: Path, config: Config, invited: tls.ByInvitation | None = None) -> None:
-        """`invited` finds the context for a guest. Raises ConfigError, Refused (the directory is another cluster's)."""
+        """`invited` looks up the TLS context for an invited node.
+
+        Raises ConfigError, or Refused if the directory belongs to another cluster.
+        """
         self._data_dir = data_dir
         self._invited = invited
         self.prepare(config)()
 
     def prepare(self, config: Config) -> Callable[[], None]:
-        """Issue a fresh certificate and make the contexts anew, on a disk; call the result to use them from now on.
+        """Issue a new certificate and build new contexts, using disk I/O. Returns a function that activates them.
 
-        What is open stays so; see `refusal`.
+        Open connections are not affected; see `refusal`.
         """
         cluster = config.cluster
         authorities: list[Authority] = []
@@ -83,7 +86,8 @@ class Identity:
         else:
             secrets = [secret.reveal() for secret in config.secrets] or [load_own_secret(self._data_dir)]
             authorities = [certificates.derive_authority(secret) for secret in secrets]
-            # A cluster that began with its secret in quotes, say, stays with that: older members know no other.
+            # A cluster that started with another spelling of its secret, such as in quotes, keeps that spelling,
+            # because older members know no other.
             if len(secrets) > 1 and spellings(config.secrets[1]) == config.secrets[:2]:
                 authorities[:2] = sorted(authorities[:2], key=lambda one: one.fingerprint != self._known_cluster())
             self._check_cluster(authorities, is_own=not config.secrets)
@@ -95,7 +99,7 @@ class Identity:
             )
         ends = {"cluster": _end(files[1])} | ({"https": _end(https)} if (https := config.gateway.tls_cert) else {})
         server, client = tls.server_context(*files, self._invited), tls.client_context(*files)
-        # Where the authority is the operator's, members have no secret in common: a token is this node's alone.
+        # With an operator's own CA the members share no secret, so a token is valid only on this node.
         own = authorities or [certificates.derive_authority(load_own_secret(self._data_dir))]
         token_keys = tuple(certificates.derive_key(authority, tokens.PURPOSE) for authority in own)
         sealing_keys = tuple(certificates.derive_key(authority, SEALING) for authority in authorities)
@@ -105,20 +109,23 @@ class Identity:
         def take_over() -> None:
             self.id, self._server, self._client, self._authorities = id, server, client, authorities
             self.clusters = tuple(authority.fingerprint for authority in authorities) if config.secrets else ()
-            """Fingerprints of the authorities of the secrets in the configuration; the first is ours."""
+            """Fingerprints of the CAs derived from the configured secrets. The first one issues our certificate."""
             self.ends = {of: end for of, end in ends.items() if end is not None}
-            """Unix time until which certificates in use are valid: `cluster`, and `https` if there is one."""
+            """Expiry of the certificates in use, as Unix time: `cluster`, and `https` if configured."""
             self.token_keys = token_keys
-            """Of the tokens that are accepted (`core/auth/tokens.py`); the first makes them."""
+            """Keys that verify tokens (`core/auth/tokens.py`). The first one signs new tokens."""
             self.sealing_keys = sealing_keys
-            """For what only members may read; the first seals. None where the authority is the operator's."""
+            """Keys for data that only members may read. The first one encrypts. Empty with an operator's CA."""
             self._issuers = frozenset(authority.name for authority in authorities) if authorities else None
-            """The names of the authorities that are accepted; None: the operator's own, known to TLS only."""
+            """Names of the accepted CAs, or None for an operator's CA, which only TLS checks."""
 
         return take_over
 
     def refusal(self, party: tls.Party) -> str | None:
-        """Whether the authority that vouched for somebody in the handshake is accepted still. Guests have a time."""
+        """Return a reason if the CA that signed the party's certificate is no longer accepted, otherwise None.
+
+        Invited nodes are exempt, because their access is limited in time.
+        """
         if self._issuers is None or party.kind in ("local", "guest") or party.issuer in self._issuers:
             return None
         return "the secret behind its certificate is not accepted any more"
@@ -126,7 +133,7 @@ class Identity:
     def issue_client(
         self, key: PublicKey, name: str, role: str, now: datetime.datetime, end: datetime.datetime
     ) -> tuple[bytes, bytes]:
-        """A client's certificate, and the authorities that it has to trust. Raises Refused when we are no authority."""
+        """Return a client certificate and the CAs it must trust. Raises Refused if the nodes do not hold the CA."""
         if not self._authorities:
             subject = f"/OU={rights.ROLE}{role}/CN={rights.CLIENT}/UID={name}"
             raise errors.Refused(
@@ -137,11 +144,11 @@ class Identity:
         return certificate, _pem(self._authorities)
 
     def server_context(self) -> ssl.SSLContext:
-        """For accepting connections."""
+        """Return the TLS context for accepting connections."""
         return self._server
 
     def client_context(self) -> ssl.SSLContext:
-        """For connecting to members."""
+        """Return the TLS context for connecting to members."""
         return self._client
 
     @staticmethod
@@ -155,7 +162,7 @@ class Identity:
         return bearer.id
 
     def _issue(self, authorities: list[Authority]) -> tuple[tuple[str, str, str], str]:
-        """Write the files that `ssl` reads, ours in `tls`, a client's in `client`; the paths of ours, and our id."""
+        """Write the node's TLS files to `tls/` and a local client's to `client/`. Returns the node's paths and ID."""
         ca = _pem(authorities)
         now = datetime.datetime.now(datetime.UTC)
         key_path = self._data_dir / KEY
@@ -213,7 +220,7 @@ class Identity:
         return path.read_text(encoding="ascii", errors="replace").strip() if path.exists() else ""
 
     def _belong_to(self, authority: Authority) -> None:
-        """A node that was alone has no cluster to be true to: it may join one."""
+        """Record the cluster in the data directory. A standalone node has no such record, so it may join any."""
         if self._known_cluster() != authority.fingerprint:
             write_atomically(self._data_dir / CLUSTER, f"{authority.fingerprint}\n".encode("ascii"))
             log.info("this node belongs to the cluster %s", authority.fingerprint[:16])
@@ -227,7 +234,7 @@ def _end(path: str | Path) -> float | None:
     try:
         return certificates.read_pem(Path(path).read_bytes()).ends
     except (OSError, ValueError):
-        return None  # who needs it says what is wrong with it
+        return None  # the code that uses the certificate reports the error
 
 
 def _pem(authorities: list[Authority]) -> bytes:
@@ -235,7 +242,7 @@ def _pem(authorities: list[Authority]) -> bytes:
 
 
 def _renew(path: Path, pem: bytes) -> None:
-    """Write a file that can be made again at any time; on a full disk the one that is there has to do."""
+    """Write a file that can be regenerated at any time. If the disk is full, keep the existing one."""
     try:
         write_atomically(path, pem)
     except errors.NoSpace as error:

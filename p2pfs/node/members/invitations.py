@@ -1,8 +1,8 @@
-"""The invitations that a node has given out: temporary authorities, each for the guests of one token.
+"""Stores the invitations that a node has issued. Each is a temporary CA for the holders of one join token.
 
-`invitations/ID.pem` in the data directory is all that the node keeps of one: a line of JSON (until when, for whom, of
-which cluster), this node's certificate under the invitation's authority, and that authority's certificate. The token,
-which is the secret, is printed once and kept nowhere. Blocking disk code: it runs in a native thread.
+The node keeps only `invitations/ID.pem` in its data directory: a line of JSON (expiry, use, cluster), the node's
+certificate signed by the invitation's CA, and the certificate of that CA. The token, which is the secret, is printed
+once and never stored. This module does blocking disk I/O and runs in a native thread.
 """
 
 from __future__ import annotations
@@ -31,36 +31,36 @@ log = logging.getLogger(__name__)
 FOLDER = "invitations"
 MAX_OPEN = 64
 LASTS_S = 3600.0
-"""Unless something else is asked for."""
+"""Default lifetime of an invitation."""
 MIN_S, MAX_S = 60.0, 30 * 86400.0
 MAX_FILE = 16384
 _CERTIFICATE_END = "-----END CERTIFICATE-----\n"
 
 
 class Invitation(NamedTuple):
-    """One that was given out and has not expired."""
+    """An issued invitation that has not expired."""
 
     id: str
     expires: int
     """Unix time in seconds."""
     is_once: bool
     cluster: str
-    """Fingerprint of the cluster's authority when it was given out."""
+    """Fingerprint of the cluster CA at the time of issue."""
     used: str
-    """By whom and when, of one for a single use; empty: by nobody yet."""
+    """Who redeemed a single-use invitation, and when; empty while it is unused."""
     certificate: str
-    """This node's (PEM), under the invitation's authority."""
+    """This node's certificate (PEM), signed by the invitation's CA."""
     authority: str
-    """Its certificate (PEM)."""
+    """The certificate of the invitation's CA (PEM)."""
 
     def to_text(self) -> str:
-        """The content of its file."""
+        """Return the content of the invitation's file."""
         head = {"expires": self.expires, "once": self.is_once, "cluster": self.cluster, "used": self.used}
         return f"{add_checksum(json.dumps(head).encode()).decode()}\n{self.certificate}{self.authority}"
 
     @classmethod
     def from_text(cls, id: str, text: str) -> Invitation:
-        """Read such a file. Raises ValueError."""
+        """Parse an invitation's file. Raises ValueError."""
         line, _, rest = text.partition("\n")
         head = parse_checked(line.encode())
         kinds = {"expires": int, "once": bool, "cluster": str, "used": str}
@@ -71,10 +71,10 @@ class Invitation(NamedTuple):
 
 
 class Invitations:
-    """Those of one node. Safe to use from several native threads, and `context` from the hub."""
+    """The open invitations of one node. Thread-safe; `context` may also be called from the event loop."""
 
     def __init__(self, data_dir: Path, now: Callable[[], float] = time.time) -> None:
-        """`now` is the wall clock. Nothing is open before `load`."""
+        """`now` is the wall clock. No invitation is open until `load` is called."""
         self._folder = data_dir / FOLDER
         self._key = data_dir / KEY
         self._now = now
@@ -82,15 +82,15 @@ class Invitations:
         self._open: dict[str, tuple[Invitation, tls.GuestContext]] = {}
 
     def load(self, clusters: Collection[str]) -> None:
-        """Read what is on the disk anew; what expired, or is of a secret not accepted any more, is removed there.
+        """Reload the invitations from disk, and delete those that expired or belong to a retired secret.
 
-        `clusters` are the fingerprints of the authorities that this node accepts.
+        `clusters` holds the fingerprints of the CAs that this node accepts.
         """
         with self._guard:
             found: dict[str, tuple[Invitation, tls.GuestContext]] = {}
             for path in sorted(self._folder.glob("*.pem*")):
                 try:
-                    if path.name.endswith(TEMP_ENDING):  # a crash left it
+                    if path.name.endswith(TEMP_ENDING):  # left behind by a crash
                         path.unlink()
                         continue
                     one = self._read(path)
@@ -104,7 +104,7 @@ class Invitations:
 
     @staticmethod
     def _read(path: Path) -> Invitation:
-        require_private(path, "an invitation")  # who can write to it can invite himself
+        require_private(path, "an invitation")  # anyone who can write the file can invite themselves
         with path.open("rb") as file:
             return Invitation.from_text(path.stem, file.read(MAX_FILE).decode("ascii"))
 
@@ -115,7 +115,7 @@ class Invitations:
         return self._folder / f"{id}.pem"
 
     def invite(self, address: str, cluster: str, lasts_s: float, is_once: bool) -> tuple[str, Invitation]:
-        """Open an invitation to this node's address, durably; its token, and what is kept. Raises Refused, NoSpace."""
+        """Durably create an invitation to `address`, and return its token and record. Raises Refused, NoSpace."""
         now = self._now()
         if not MIN_S <= lasts_s <= MAX_S:
             raise errors.UsageError("an invitation lasts from 1 minute to 30 days")
@@ -129,7 +129,7 @@ class Invitations:
         with self._guard:
             for id in [id for id, (one, _) in self._open.items() if one.expires <= now]:
                 del self._open[id]
-                with contextlib.suppress(OSError):  # else the next start removes it
+                with contextlib.suppress(OSError):  # otherwise the next start removes it
                     self._path(id).unlink()
             if len(self._open) >= MAX_OPEN:
                 raise errors.Refused(f"{MAX_OPEN} invitations are open already; wait until one of them has expired")
@@ -145,12 +145,12 @@ class Invitations:
         write_atomically(self._path(one.id), one.to_text().encode("ascii"))
 
     def context(self, id: str) -> tls.GuestContext | None:
-        """What a guest's connection is served with; None when there is no such invitation, or none any more."""
+        """Return the TLS context for an invited node, or None if the invitation is unknown or has expired."""
         found = self._open.get(id)
         return found[1] if found is not None and self._now() < found[0].expires else None
 
     def claim(self, id: str, who: str) -> None:
-        """A guest takes it up: raises Refused when it may not. One for a single use is used up on the disk by now."""
+        """Redeem an invitation, durably marking a single-use one as used. Raises Refused if it is not valid."""
         with self._guard:
             found = self._open.get(id)
             if found is None or found[0].expires <= self._now():

@@ -1,6 +1,7 @@
-"""One of the other members: a few connections a lane, kept open, discarded after any trouble; and what it did.
+"""Sends requests to one other member over pooled connections, and tracks its latency and failures.
 
-Three lanes keep urgent and bulky traffic apart: `probe` (SWIM), `catalog` (pins), `bulk` (blocks).
+Separate pools, called lanes, keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pins), `ledger` and `learn`
+(Raft), and `bulk` (blocks).
 """
 
 from __future__ import annotations
@@ -26,33 +27,35 @@ from p2pfs.store.blocks.base import Outcome
 T = TypeVar("T")
 SmallBlock = tuple[CID, bytes | memoryview]
 Connect = Callable[[str, str | None, float], Connection]
-"""To an address; who is there must have that id; so many seconds for TLS."""
+"""Opens a connection, given the address, the ID that the peer must have, and the TLS handshake timeout."""
 
 LANES = {"probe": 2, "catalog": 1, "ledger": 1, "learn": 1}
-"""Connections to one member, by lane; those of `bulk` follow its delay (`core/peer_window.py`)."""
+"""Connections per member in each lane. The size of `bulk` follows the latency (`core/peer_window.py`)."""
 CONNECT_S = 3.0
 HANDSHAKE_S = 10.0
-"""For TLS with a member that is met or probed, as long as it gives us: where many start together that takes a while,
-and to give up and begin anew would keep all of them busy."""
+"""TLS handshake timeout for first contacts and probes, equal to the time that the peer allows us. Handshakes are slow
+when many nodes start together, and giving up and retrying would keep all of them busy.
+"""
 BULK_ANSWER_S = 15.0
-"""Until the first byte of an answer to HAVE, PUT, GET: the other end waits for a buffer and a disk at most."""
+"""Timeout for the first byte of a HAVE, PUT or GET response. The peer waits at most for a buffer and its disk."""
 AVOID_S = 5.0
-"""How long bulk work prefers other members after a connection failed or a deadline passed: at first, then twice as
-long each time, until a block comes through."""
+"""How long bulk work prefers other members after a connection failure or timeout. The period doubles with each failure
+until a block transfer succeeds.
+"""
 AVOID_MAX_S = 60.0
 TROUBLE_S = 60.0
-"""How long people are told what a member did wrong."""
+"""How long a member's last error is shown to operators."""
 LOST_MOST = 3
-"""A member that in so many races running did not send its block before another one did, hangs."""
+"""A member that loses this many hedged reads in a row is considered hung."""
 HAVE_BATCH = 1024
 PUTS_AT_ONCE = 3
-"""Batches of small blocks on their way to one member: it says what it lacks of one, is sent another, syncs a third."""
+"""Batches of small blocks in flight to one member: one is checked with HAVE, one is sent, and one is synced."""
 ASK_S = 300.0
-"""Until a question that waits for its turn is given up, while no other one is answered: one batch on a slow link."""
+"""How long a queued request waits while no other one is answered; enough for one batch on a slow link."""
 
 
 class Peer:
-    """A member that we talk to: its lanes, how fast it answers, and whether to avoid it for a while."""
+    """Another member: its connection pools, its response time, and whether to avoid it for a while."""
 
     def __init__(self, member: Member, caller: Caller, connect: Connect, group: green.Group) -> None:
         self.member = member
@@ -60,7 +63,7 @@ class Peer:
         self._connect = connect
         self.borrowing = ReverseConnections()
         self.window = Window()
-        """How many blocks travel at once, as the probes measure the way."""
+        """The number of blocks in flight, sized from the round-trip time of the probes."""
         self._lanes = {
             "probe": ConnectionPool(lambda: self._open(HANDSHAKE_S), LANES["probe"]),
             "catalog": ConnectionPool(self._open, LANES["catalog"]),
@@ -76,7 +79,7 @@ class Peer:
             weigh=lambda block: block_batch.weight(len(block[1])),
         )
         self.answer_s = 0.01
-        """Moving average of the time that a block, or a message of small ones, takes."""
+        """Moving average of the time to transfer one block or one batch of small blocks."""
         self._knows_take = True
         self.in_flight = 0
         self.avoid_until = 0.0
@@ -105,7 +108,7 @@ class Peer:
         return connection
 
     def dial(self, handshake_s: float = CONNECT_S) -> Connection:
-        """A connection for the caller alone. Raises P2pfsError."""
+        """Open a connection outside the pools, which the caller owns. Raises P2pfsError."""
         failure: errors.P2pfsError = errors.Unreachable(f"{self.member.name} has no address")
         for address in self.member.addresses:
             try:
@@ -122,15 +125,15 @@ class Peer:
         self.clock_ahead_s = answer.time_ms / 1000 - time.time()
 
     def is_connected(self, lane: str) -> bool:
-        """There is a connection of that lane."""
+        """Report whether the lane has an open connection."""
         return self._lanes[lane].is_open
 
     def read_clock(self, lane: str = "catalog", wait_s: float = 10.0) -> None:
-        """Bring `clock_ahead_s` up to date: connections are open for days. Raises as `call`."""
+        """Refresh `clock_ahead_s`, which gets stale because connections stay open for days. Raises like `call`."""
         self.call(lane, self._introduce, wait_s)
 
     def ask_time_ms(self) -> int:
-        """What its wall clock says. Raises P2pfsError; unlike with `call`, the member is not avoided for that."""
+        """Return the peer's wall-clock time. Raises P2pfsError, but unlike `call` does not then avoid the peer."""
         def ask(connection: Connection) -> int:
             return hello(connection, self._caller).time_ms
 
@@ -140,10 +143,10 @@ class Peer:
             return self._call("probe", ask, CONNECT_S, is_fresh=True)
 
     def call(self, lane: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
-        """Run `use` with a connection of a lane.
+        """Run `use` with a connection from the lane's pool.
 
-        All verbs between members are idempotent, so when a connection that had been idle turns out to be dead, the
-        call is made once more over a fresh one.
+        All requests between members are idempotent, so if an idle connection turns out to be dead, the call is retried
+        once on a new one.
         """
         try:
             try:
@@ -151,7 +154,7 @@ class Peer:
             except _Stale:
                 return self._call(lane, use, wait_s, is_fresh=True)
         except errors.UnknownVerb:
-            raise  # an older version: nothing is wrong with it
+            raise  # an older version, not a failure
         except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused, errors.ProtocolError) as error:
             self.avoid(str(error))
             raise
@@ -169,18 +172,18 @@ class Peer:
 
     @property
     def is_avoided(self) -> bool:
-        """True for a short while after trouble; others are preferred meanwhile."""
+        """Whether the peer failed recently, so that others are preferred."""
         return time.monotonic() < self.avoid_until
 
     @property
     def cost(self) -> float:
-        """What the next block from here will about cost, in seconds: its usual time, times what is waiting."""
+        """The estimated seconds to get a block from this peer: its average time multiplied by the queue length."""
         return self.answer_s * (self.in_flight + 1) + (60.0 if self.is_avoided else 0.0)
 
     def get_block(self, cid: CID, into: memoryview, is_doubted: bool = False) -> int:
-        """The block's bytes into the buffer, unverified; returns their number. Raises NotFound and the like.
+        """Read a block into the buffer without verifying it, and return its length. Raises NotFound, among others.
 
-        `is_doubted`: what came before was wrong, so it has to look at its copy. Raises Corrupt, too.
+        Set `is_doubted` after receiving bad data: the peer then verifies its replica, and the call may raise Corrupt.
         """
         def get(connection: Connection) -> int:
             if self._knows_take and not is_doubted:
@@ -193,7 +196,7 @@ class Peer:
         return self._move(metrics.BLOCKS_FETCHED, 1, get)
 
     def put_block(self, cid: CID, data: memoryview) -> int | None:
-        """Make the block durable there; its age token when it is new, None when it was there. Raises NoSpace."""
+        """Store a block durably on the peer. Returns its age token, or None if it already existed. Raises NoSpace."""
         def put(connection: Connection) -> int | None:
             answer = connection.request("PUT", cid, body=data, first_byte_s=BULK_ANSWER_S)
             outcome = block_batch.parse_outcome(answer)
@@ -204,7 +207,7 @@ class Peer:
         return self._move(metrics.BLOCKS_SENT, 1, put)
 
     def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[Outcome]:
-        """Make small blocks durable there, in one message; what became of each, as `BlockStore.put_many` has it."""
+        """Store small blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
         body = block_batch.pack(blocks)
         answer = self._move(
             metrics.BLOCKS_SENT, len(blocks), lambda it: it.request("PUTS", body=body, first_byte_s=BULK_ANSWER_S)
@@ -212,11 +215,11 @@ class Peer:
         return block_batch.parse_outcomes(answer, len(blocks))
 
     def put_small(self, cid: CID, data: bytes) -> int | None:
-        """As `has_renewed`, and as `put_block` if it is not; what waits meanwhile travels together."""
+        """Renew a small block's lease, or store it like `put_block` if it is missing. Concurrent calls are batched."""
         return self._small_puts.ask((cid, data), ASK_S)
 
     def put_lacking(self, blocks: Sequence[SmallBlock]) -> list[Outcome]:
-        """As `put_blocks`, but that only those are sent that it lacks; the others are made young."""
+        """Like `put_blocks`, but sends only the blocks that the peer is missing and renews the others' leases."""
         outcomes: list[Outcome] = [None] * len(blocks)
         lacking = [number for number, has in enumerate(self.have("renew", [cid for cid, _ in blocks])) if not has]
         if lacking:
@@ -226,7 +229,7 @@ class Peer:
         return outcomes
 
     def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
-        """Those of up to `block_batch.MOST` small blocks that are there, unverified."""
+        """Fetch up to `block_batch.MOST` small blocks, unverified. Missing ones are omitted."""
         body = block_batch.pack_cids(cids)
         answer = self._move(
             metrics.BLOCKS_FETCHED, len(cids), lambda it: it.request("GETS", body=body, first_byte_s=BULK_ANSWER_S)
@@ -234,20 +237,20 @@ class Peer:
         return dict(block_batch.unpack(memoryview(answer)))
 
     def avoid(self, why: str) -> None:
-        """Prefer others for a while (`p2pfs-cli peers` says why), longer each time until a block comes through."""
+        """Prefer other peers for a while, longer each time until a transfer succeeds. `peers` reports `why`."""
         if not self.is_avoided:
             self.avoid_until = time.monotonic() + self._avoid_s
             self._avoid_s = min(AVOID_MAX_S, 2 * self._avoid_s)
         self._note(why)
 
     def lost_to_a_hedge(self) -> None:
-        """It was asked for a block first, was late, and another one sent it. Once is chance."""
+        """Record that the peer was tried first but lost a hedged read. Only repeated losses make it avoided."""
         self._lost += 1
         if self._lost >= LOST_MOST:
             self.avoid(f"sent none of the last {self._lost} blocks in time")
 
     def accuse(self, what: str) -> None:
-        """It did something wrong, and not just late: avoid it for long."""
+        """Avoid the peer for the maximum period, because it misbehaved rather than being slow."""
         self.avoid_until = time.monotonic() + AVOID_MAX_S
         self._note(what)
 
@@ -256,11 +259,11 @@ class Peer:
 
     @property
     def trouble(self) -> str:
-        """What it did wrong in the last minute, for people; empty for nothing."""
+        """The peer's last error within the past minute, for display; empty if there was none."""
         return self.last_error if time.monotonic() - self._trouble_at < TROUBLE_S else ""
 
     def _move(self, counter: metrics.Metric, blocks: int, use: Callable[[Connection], T]) -> T:
-        """Move blocks over a connection: they are counted, `answer_s` and the window learn from it."""
+        """Run a block transfer, and update the metrics, `answer_s` and the window."""
         def travel(connection: Connection) -> T:
             sent = time.monotonic()
             try:
@@ -284,7 +287,7 @@ class Peer:
         return moved
 
     def have(self, mode: str, cids: list[CID]) -> list[bool]:
-        """Which of up to HAVE_BATCH blocks are there."""
+        """Return whether the peer has each of up to HAVE_BATCH blocks."""
         body = block_batch.pack_cids(cids)
         answer = self.call("bulk", lambda it: it.request("HAVE", mode, body=body, first_byte_s=BULK_ANSWER_S))
         if len(answer) != len(cids):
@@ -292,19 +295,19 @@ class Peer:
         return [flag == ord("1") for flag in answer]
 
     def has_renewed(self, cid: CID) -> bool:
-        """Is that block there? If so, it is made young. Questions that wait for an answer travel together."""
+        """Report whether the peer has the block, and if so renew its lease. Concurrent calls are batched."""
         return self._renewals.ask(cid, ASK_S)
 
     def retire(self) -> None:
-        """Prove anew who is at the other end: no connection that is open now is used for another call."""
+        """Force re-authentication: no connection that is open now is used for another call."""
         for lane in self._lanes.values():
             lane.retire()
 
     def sever(self) -> None:
-        """Close every connection: who waits for this peer waits no longer."""
+        """Close every connection, which fails the calls in progress."""
         for lane in self._lanes.values():
             lane.sever()
 
 
 class _Stale(Exception):
-    """A connection that had been idle turned out to be closed by the other end."""
+    """An idle connection turned out to have been closed by the peer."""

@@ -1,4 +1,4 @@
-"""The other members that this node talks to, by id, and how it is connected to anybody."""
+"""Keeps a `Peer` for each member that this node talks to, and opens connections to arbitrary addresses."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2pfs.node.members.peer import CONNECT_S, HANDSHAKE_S, Peer
 
 
 class Peers:
-    """All peers by node id, following the membership table."""
+    """All peers by node ID, kept in step with the membership table."""
 
     def __init__(
         self, caller: Caller, context: Callable[[], ssl.SSLContext], refusal: Refusal = lambda party: None
@@ -26,7 +26,7 @@ class Peers:
         self._group = green.Group("peers")
 
     def get(self, member: Member) -> Peer:
-        """The peer of a member's row; a changed address closes the old connections."""
+        """Return the peer for a member's row. If its address has changed, the old connections are closed."""
         peer = self._peers.get(member.id)
         if peer is None or peer.member.addresses != member.addresses:
             if peer:
@@ -36,11 +36,11 @@ class Peers:
         return peer
 
     def known(self, id: str) -> Peer | None:
-        """The peer of that id, when there was reason to talk to it."""
+        """Return the peer with this ID, or None if none has been needed yet."""
         return self._peers.get(id)
 
     def dial(self, address: str) -> tuple[Connection, Hello]:
-        """A connection to whoever is at this address; the caller closes it. Raises P2pfsError."""
+        """Connect to whichever node is at this address. The caller closes the connection. Raises P2pfsError."""
         connection = self._connect(address, None, HANDSHAKE_S)
         answer = hello(connection, self.caller)
         if (proven := connection.peer_id()) != answer.id:
@@ -52,7 +52,7 @@ class Peers:
         return connect(address, self._context(), CONNECT_S, id, refusal=self._refusal, handshake_s=handshake_s)
 
     def meet(self, address: str) -> Hello:
-        """Who is at this address? Raises P2pfsError."""
+        """Return the identity of the node at this address. Raises P2pfsError."""
         connection, answer = self.dial(address)
         connection.close()
         return answer
@@ -64,17 +64,17 @@ class Peers:
             peer.sever()
 
     def forget(self, id: str) -> None:
-        """As `drop`, and remember nothing of it."""
+        """Like `drop`, but also discards the peer's state."""
         self.drop(id)
         self._peers.pop(id, None)
 
     def retire(self) -> None:
-        """Of every peer: see `Peer.retire`."""
+        """Call `Peer.retire` on every peer."""
         for peer in self._peers.values():
             peer.retire()
 
     def close(self) -> None:
-        """Close all."""
+        """Stop the background work and close all connections."""
         self._group.close()
         for peer in self._peers.values():
             peer.sever()

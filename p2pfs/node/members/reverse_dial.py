@@ -1,7 +1,7 @@
-"""A member behind NAT or a firewall dials the others, and nobody dials it: it lends them connections to ask it by.
+"""Makes a member behind NAT or a firewall reachable: it dials the others, which then send requests to it.
 
-Who cannot be dialled keeps one connection more than is in use open to each member that says so. On it, it asks LEND;
-the answer comes when that member has a question, and from then on the two have changed places.
+A node that cannot be dialed keeps one spare connection open to each member that reports so, and sends LEND on it. The
+member responds when it needs the connection, and from then on client and server have swapped roles.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from p2pfs.net.stream import Stream
 log = logging.getLogger(__name__)
 
 LEND_S = 30.0
-"""How long an offer stands; then it is made again."""
+"""How long an offered connection waits to be taken before the offer is repeated."""
 LENT_MOST = 32
-"""Connections that one member has of us at most: as many as its lanes are wide."""
+"""Maximum number of reverse connections to one member; enough to fill its connection pools."""
 DIAL_S = 600.0
-"""How often who borrows tries whether it can dial by now."""
+"""How often a node that uses reverse connections retries dialing directly."""
 LOOK_S = 1.0
 RETRY_S = 30.0
-"""After a connection that could not be made, or a member that knows no LEND."""
+"""Delay after a failed connection, or after a member did not know LEND."""
 
 
 class _Offer:
@@ -39,20 +39,20 @@ class _Offer:
 
 
 class _Borrowed(Connection):
-    """Tells when it is over: until then whoever lends it waits."""
+    """A reverse connection that signals when it is closed, which the LEND handler waits for."""
 
     def __init__(self, stream: Stream) -> None:
         super().__init__(stream)
         self.is_over = green.Event()
 
     def close(self) -> None:
-        """See `Connection.close`."""
+        """Close the connection and wake the LEND handler."""
         super().close()
         self.is_over.set()
 
 
 class ReverseConnections:
-    """Connections that one member lends to this node."""
+    """The reverse connections that one member offers to this node."""
 
     def __init__(self) -> None:
         self._offers: collections.deque[_Offer] = collections.deque()
@@ -62,11 +62,11 @@ class ReverseConnections:
 
     @property
     def is_usual(self) -> bool:
-        """It lends us some: that is how it is reached."""
+        """Whether the member has offered connections recently, so that this is the usual way to reach it."""
         return time.monotonic() < self._offered_at + 2 * LEND_S
 
     def has_to_dial(self) -> bool:
-        """Try it the usual way? Where that does not go it takes seconds, so that it is done now and then only."""
+        """Report whether to dial directly. With reverse connections that is rare, because a failure takes seconds."""
         now = time.monotonic()
         if self.is_usual and now < self._dialled_at + DIAL_S:
             return False
@@ -74,11 +74,14 @@ class ReverseConnections:
         return True
 
     def dialled(self) -> None:
-        """It goes without."""
+        """Record that a direct dial succeeded, so that reverse connections are no longer needed."""
         self._offered_at = -math.inf
 
     def offer(self, turn: Callable[[], Stream], wait_s: float = LEND_S) -> bool:
-        """Lend a connection; false when nobody wanted it. Returns when it is over. `turn` makes it ours to ask by."""
+        """Offer a connection and block until it is closed. Returns False if it was not taken within `wait_s`.
+
+        `turn` swaps the roles, so that this node can send requests on it.
+        """
         mine = _Offer()
         self._offers.append(mine)
         self._offered_at = time.monotonic()
@@ -95,7 +98,7 @@ class ReverseConnections:
         return True
 
     def take(self, wait_s: float) -> Connection:
-        """One to ask by. Raises Unreachable."""
+        """Take an offered connection for sending requests. Raises Unreachable."""
         end = time.monotonic() + wait_s
         while not self._offers:
             self._more.clear()
@@ -110,13 +113,13 @@ class ReverseConnections:
 
 
 class ReverseDialer:
-    """What this node lends to those that cannot dial it."""
+    """Offers connections to the members that cannot dial this node."""
 
     def __init__(
         self, wanted: Callable[[], list[Member]], dial: Callable[[Member], Connection],
         serve: Callable[[Connection], None],
     ) -> None:
-        """`wanted`: by whom; `serve` answers on a connection until it is over."""
+        """`wanted` returns the members that need connections. `serve` handles requests on one until it is closed."""
         self._wanted = wanted
         self._dial = dial
         self._serve = serve
@@ -126,11 +129,11 @@ class ReverseDialer:
         self._not_before: dict[str, float] = {}
 
     def start(self) -> None:
-        """Begin to look who wants any."""
+        """Start polling for members that need connections."""
         self._group.loop("look", self._look)
 
     def stop(self) -> None:
-        """Take all back."""
+        """Stop, and withdraw all offered connections."""
         self._group.close()
 
     def _look(self) -> float:
@@ -159,7 +162,7 @@ class ReverseDialer:
         finally:
             self._offering.discard(member.id)
         self._lent[member.id] += 1
-        self._look()  # the next one has to be there before it is wanted
+        self._look()  # the next spare connection must be ready before it is needed
         try:
             self._serve(connection)
         finally:

@@ -1,7 +1,7 @@
-"""The first contact: while nobody answers, ask the seeds, and those who are known from before.
+"""Discovers members by contacting the seeds, and previously known addresses while no member is reachable.
 
-And the next ones: while somebody is away, the seeds at which nobody is known go on being asked. So after all addresses
-have changed it takes the new ones on a single node to bring everybody together.
+While any member is dead, seeds at which no reachable member is known are retried. So after all addresses have changed,
+configuring the new ones on a single node reunites the cluster.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ log = logging.getLogger(__name__)
 RETRY_S = 1.0
 RETRY_MAX_S = 30.0
 NEXT_S = 0.5
-"""The next address is tried beside one that does not answer for so long: its name may not, or its machine be off."""
+"""Delay before the next address is tried in parallel, since a DNS lookup may hang or a machine may be off."""
 SEEK_S = 60.0
-"""Until all begin anew."""
+"""Timeout of one round over all addresses."""
 
 
 class SeedDiscovery:
-    """Finds members that nobody tells this node of."""
+    """Finds members that this node does not learn of through gossip."""
 
     def __init__(
         self, cluster: Cluster, seeds: tuple[str, ...], say: Callable[[], bytes], hear: Callable[[bytes, str], Member]
     ) -> None:
-        """`say` makes the message with the whole table; `hear` takes the answer, and the id of who sent it."""
+        """`say` builds a message with the full table. `hear` merges the response, given the sender's ID."""
         self._cluster = cluster
         self._seeds: tuple[str, ...] = seeds
         self._say = say
@@ -38,14 +38,14 @@ class SeedDiscovery:
         self._pause_s = RETRY_S
         self._group = green.Group("seeking")
         self._found: dict[str, str] = {}
-        """Who was last at an address, by id."""
+        """Maps each address to the ID of the node last found there."""
 
     def renew(self, seeds: tuple[str, ...]) -> None:
-        """The configuration names other ones now."""
+        """Replace the seeds and reset the backoff."""
         self._seeds, self._pause_s = seeds, RETRY_S
 
     def seek(self) -> float:
-        """Look for somebody, if anybody is missing; the seconds until the next look."""
+        """Contact the seeds if this node is alone or a member is dead. Returns the seconds until the next try."""
         absent, is_alone = self._cluster.absent(), not self._cluster.live_peers()
         if not is_alone and not absent:
             self._pause_s = RETRY_S
@@ -66,14 +66,14 @@ class SeedDiscovery:
         return self._pause_s
 
     def _is_known_at(self, address: str) -> bool:
-        """This node, or a member that answers, is there, under this name for it or another one."""
+        """Report whether this node or a reachable member is at the address, possibly under another name."""
         members = self._cluster.members()
         return any(
             it.is_reachable and (address in it.addresses or self._found.get(address) == it.id) for it in members
         )
 
     def _try(self, address: str, is_alone: bool) -> str:
-        """The address, if another member answers there."""
+        """Return the address if another member responds there; otherwise raise."""
         try:
             if self._cluster.peers.meet(address).id == self._cluster.id:
                 raise errors.IdentityRefused(f"{address} is this node itself")
