@@ -1,4 +1,4 @@
-"""`p2pfs-cli`: the command line. `main` is all that others call."""
+"""The `p2pfs-cli` command-line client. `main` is its only entry point."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from collections.abc import Sequence
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command; its exit code, as `p2pfs-cli --help` lists them."""
+    """Run one command and return its exit code, as listed by `p2pfs-cli --help`."""
     words = list(sys.argv[1:] if argv is None else argv)
-    if words[:1] == ["__complete"]:  # at each Tab of a shell: without all that a command needs
+    if words[:1] == ["__complete"]:  # runs on every Tab, so skip the imports that commands need
         from p2pfs.cli.completion import complete
 
         return complete.main(*words[1:])

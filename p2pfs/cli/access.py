@@ -1,4 +1,4 @@
-"""The verbs that say who belongs to the cluster, and who may use it: `forget`, `grant`, `invite`, `token`, `web`."""
+"""Implements the membership and access commands: `forget`, `grant`, `invite`, `token` and `web`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ ROTATE = (
 
 
 def forget(call: Call) -> int:
-    """Who was struck, or is refused from now on and by whom not yet."""
+    """Forget a dead member, or revoke an ID and list the members that do not know of it yet."""
     if not call.options["--revoke"]:
         forgotten = call.client.forget(call.options["NODE"])
         call.output.result(plain(forgotten), f"{forgotten.name} {forgotten.id[:12]} is forgotten")
@@ -29,14 +29,14 @@ def forget(call: Call) -> int:
     lines = [f"{revoked.name or 'whoever it is'} {revoked.id} is revoked: no node serves it any more"]
     if revoked.untold:
         lines.append(f"not told yet, and told when they meet one that knows: {', '.join(revoked.untold)}")
-    # Of one that is no member any more nobody can say that it was none.
+    # An unknown ID may still belong to a former member.
     lines.append(ROTATE if revoked.name else f"If it was a member: {ROTATE[0].lower()}{ROTATE[1:]}")
     call.output.result(plain(revoked), "\n".join(lines))
     return 0
 
 
 def grant(call: Call) -> int:
-    """A folder with a client's key and certificate; who it is, and until when."""
+    """Write a client's key and certificate to a directory, and print its identity and expiry."""
     seconds = call.duration("--expires")
     granted = call.client.grant(
         call.options["NAME"], call.options["--output"], role=call.options["--role"],
@@ -54,7 +54,7 @@ def grant(call: Call) -> int:
 
 
 def invite(call: Call) -> int:
-    """The token alone on standard output; what it is good for beside it."""
+    """Print a join token alone on standard output, and how to use it on standard error."""
     from p2pfs import units
     from p2pfs.config import is_loopback
 
@@ -71,7 +71,7 @@ def invite(call: Call) -> int:
 
 
 def token(call: Call) -> int:
-    """The token alone on standard output; what it is good for beside it."""
+    """Print an HTTP token alone on standard output, and how to use it on standard error."""
     lasts_s = call.duration("--expires")
     made = call.client.token(role=call.options["--role"], expires_s=30 * DAY_S if lasts_s is None else lasts_s)
     call.output.result(plain(made), made.token)
@@ -84,7 +84,7 @@ def token(call: Call) -> int:
 
 
 def web(call: Call) -> int:
-    """A link that opens the dashboard, and logs the browser in that follows it."""
+    """Print a link that opens the dashboard and logs the browser in."""
     from p2pfs.config import is_loopback
 
     lasts_s = call.duration("--expires")
@@ -100,7 +100,7 @@ def web(call: Call) -> int:
 
 
 def _most(call: Call, lasts_s: float) -> AccessToken:
-    """A token with the role that was asked for, else the highest that can be had."""
+    """Return a token with the requested role, or by default the highest role that the caller can get."""
     asked = call.options["--role"]
     if asked is not None:
         return call.client.token(role=asked, expires_s=lasts_s)

@@ -1,4 +1,4 @@
-"""The table of all verbs: each has one function."""
+"""Maps each command name to the function that implements it."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from p2pfs.cli.store_commands import id_, import_car, store
 
 
 def top(call: Call) -> int:
-    """Threads, keys and a terminal: other verbs start without them."""
+    """Run `top`, imported lazily so that other commands start without its thread and terminal code."""
     from p2pfs.cli.top import top
 
     return top(call)
 
 
 def completion(call: Call) -> int:
-    """A script of some length: only its own verb reads it."""
+    """Run `completion`, imported lazily because its scripts are long."""
     from p2pfs.cli.completion.scripts import completion
 
     return completion(call)
 
 
 def help_(call: Call) -> int:
-    """Texts: only who asks for them reads them."""
+    """Run `help`, imported lazily because only it needs the help texts."""
     from p2pfs.cli.help_pages import help_
 
     return help_(call)
@@ -48,7 +48,6 @@ VERBS: dict[str, Callable[[Call], int]] = {
     "invite": invite, "token": token, "web": web,
     "completion": completion, "help": help_,
 }
-"""Every verb; the usage text names the same ones, and a test compares.
-
-`s3` and `ledger` are the first: other verbs are words of them.
+"""All commands. A test checks that the usage text names the same ones. `s3` and `ledger` come first, because their
+subcommands have the names of other commands.
 """

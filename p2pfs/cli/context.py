@@ -1,4 +1,4 @@
-"""One run of the command line, and how its verbs word what they print."""
+"""Holds the state of one CLI invocation, and the formatting helpers that commands share."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 MAX_REF_CHARS = 256 * 1024
 ALARM_AFTER_S = 0.2
-"""So much later than the command's time an alarm goes off: what knows of the time itself ends before, in good order."""
+"""The alarm fires this long after the deadline, so that operations with their own timeout end cleanly first."""
 ALARM_AGAIN_S = 2.0
-"""Should what the first alarm interrupts wait again to put its things in order."""
+"""The alarm repeats at this interval, in case the cleanup after the first one blocks too."""
 
 
 class Call:
-    """One run of the command line: its options, its output, and a client that knows how much time is left."""
+    """One CLI invocation: its options, its output, and a client bound to its deadline."""
 
     def __init__(self, options: dict[str, Any], output: Output) -> None:
         from p2pfs import units
@@ -46,7 +46,7 @@ class Call:
 
     @property
     def client(self) -> Client:
-        """The client; its next operation has what is left of the command's time."""
+        """The client, with its timeout set to the time remaining until the command's deadline."""
         from p2pfs.client import Client
 
         if self._client is None:
@@ -60,7 +60,7 @@ class Call:
 
     @contextlib.contextmanager
     def in_time(self) -> Iterator[None]:
-        """When the command's time is over, say which time: operations know only what was left of it."""
+        """Report an expired deadline with the `--timeout` value, since operations know only the time remaining."""
         try:
             if self._is_late():
                 raise errors.DeadlinePassed("there is no time left")
@@ -75,7 +75,7 @@ class Call:
 
     @contextlib.contextmanager
     def alarm(self) -> Iterator[None]:
-        """End what waits for somebody else than the node: a pipe that nobody fills or empties, a prompt, a disk."""
+        """Enforce the deadline on waits that do not involve the node: a stalled pipe, a prompt or a disk."""
         if self.timeout_s is None:
             yield
             return
@@ -88,23 +88,23 @@ class Call:
 
     @functools.cached_property
     def ref(self) -> str:
-        """The REF on the command line, or for `-` on standard input."""
+        """The REF argument, read from standard input if it is `-`."""
         return self.refs[0]
 
     @functools.cached_property
     def refs(self) -> list[str]:
-        """As `ref`, where a verb takes several."""
+        """Like `ref`, for commands that take several."""
         given = self.options["REF"]
         return [_given_ref(ref) for ref in (given if isinstance(given, list) else [given])]
 
     @property
     def shown_ref(self) -> str:
-        """The REF as messages may show it: without a key."""
+        """The REF without its encryption key, safe to show in messages."""
         return without_key(self.ref)
 
     @property
     def encrypt(self) -> bool | str | None:
-        """How a store is to be encrypted, as `Client.store` takes it; None: as client.ini says."""
+        """The `encrypt` argument for `Client.store`. None defers to client.ini."""
         key_file, passphrase_file = self.options["--key-file"], self.options["--passphrase-file"]
         if self.options["--plain"]:
             return False
@@ -119,7 +119,7 @@ class Call:
         return True if self.options["--encrypt"] else None
 
     def _passphrase(self) -> str | bytes:
-        """From a file, the environment, or the terminal; twice there when something is encrypted with it."""
+        """Read the passphrase from a file, the environment or the terminal. The prompt is repeated for `store`."""
         path = self.options["--passphrase-file"]
         if path is not None:
             from p2pfs.client.secrets import read_secret_file
@@ -139,7 +139,7 @@ class Call:
         return entered
 
     def count(self, option: str) -> int | None:
-        """An option that is a whole number, 1 or more."""
+        """Parse an option as a positive integer."""
         def parse(text: str) -> int:
             if not text.isdecimal() or int(text) < 1:
                 raise errors.UsageError(f"{text[:40]!r} is no whole number from 1 on")
@@ -149,21 +149,21 @@ class Call:
         return found
 
     def size(self, option: str) -> int | None:
-        """An option that is a number of bytes, with or without a unit."""
+        """Parse an option as a number of bytes, with or without a unit."""
         from p2pfs import units
 
         found: int | None = self._value(option, units.parse_size)
         return found
 
     def duration(self, option: str) -> float | None:
-        """An option that is a time, in seconds."""
+        """Parse an option as a duration, and return it in seconds."""
         from p2pfs import units
 
         found: float | None = self._value(option, units.parse_duration)
         return found
 
     def close(self) -> None:
-        """Close the client, if there was one."""
+        """Close the client, if one was created."""
         if self._client is not None:
             self._client.close()
 
@@ -173,49 +173,49 @@ def _given_ref(ref: str) -> str:
 
 
 def _too_late(number: int, frame: object) -> None:
-    # It may be standard output that takes nothing: at exit nobody should wait for it once more.
+    # Standard output may be what is blocked, so do not wait for it again at exit.
     silence_stdout()
     raise errors.DeadlinePassed("the command's time is over")
 
 
 def plain(value: Any) -> Any:
-    """A typed answer as JSON holds it."""
+    """Convert a typed response to JSON-compatible values."""
     from p2pfs.client import parsing
 
     return parsing.plain(value)
 
 
 def number(count: int | None) -> str:
-    """A plain number for columns that scripts read; `-` for none."""
+    """Format a plain number for columns that scripts read, or `-` for None."""
     return "-" if count is None else str(count)
 
 
 def size(count: int | None) -> str:
-    """Bytes for people."""
+    """Format a byte count in human-readable units, or `-` for None."""
     from p2pfs import units
 
     return "-" if count is None else units.format_size(count)
 
 
 def sized(count: int | None) -> str:
-    """Bytes exactly, and for people where that differs."""
+    """Format an exact byte count, followed from 1 KiB on by its human-readable form."""
     if count is None:
         return "-"
     return str(count) if count < 1024 else f"{count} ({size(count)})"
 
 
 def amount(blocks: int, size_bytes: int) -> str:
-    """A number of blocks and their size: `12 blocks (12.0 MiB)`."""
+    """Format a number of blocks and their size: `12 blocks (12.0 MiB)`."""
     return counted(blocks, "block") + (f" ({size(size_bytes)})" if blocks else "")
 
 
 def counted(count: int, noun: str) -> str:
-    """`1 pin`, `2 pins`."""
+    """Format a count with its noun: `1 pin`, `2 pins`."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def lasted(seconds: float) -> str:
-    """A time for people."""
+    """Format a duration in human-readable units."""
     from p2pfs import units
 
     return units.format_duration(max(0.0, seconds))

@@ -1,4 +1,4 @@
-"""The verb `doctor`: what is wrong with the nodes, or with this machine when no node answers, and what to do."""
+"""Implements `doctor`, which diagnoses the nodes, or this machine if no node responds, and suggests fixes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LOOKED_AT = "clocks, disks, limits, who reaches whom, versions, settings"
 
 
 def doctor(call: Call) -> int:
-    """Ask all members through one; exit code 0 only when nothing is wrong."""
+    """Check all members through one node. Exits with 0 only if nothing is wrong."""
     from p2pfs.client.diagnosis import Finding, findings
 
     call.output.remark("asking all members; this takes some seconds")
@@ -45,7 +45,7 @@ def doctor(call: Call) -> int:
 
 def _show(call: Call, one: Finding) -> None:
     who = f"{one.node}: " if one.node else ""
-    # Some of it is a member's word, which may not pass for a finding of ours.
+    # Part of the text comes from a member, which must not be able to forge another finding.
     print(one_line(call.output.clean(f"{'!' if one.is_wrong else '-'} {who}{one.what}")))
     for line in one.do.splitlines():
         print(call.output.clean(f"    {line}"))
@@ -57,7 +57,7 @@ def _facts(call: Call) -> list[Facts]:
     try:
         return call.client.facts()
     except errors.UnknownVerb:
-        # An older node knows at least who is there, and what their clocks say.
+        # An older node at least knows the members and their clock offsets.
         return [
             Facts(row.name, row.id, row.version, state=row.state, is_older=row.self, clock_ahead_s=row.clock_ahead_s)
             for row in sorted(call.client.peers(), key=lambda row: not row.self)

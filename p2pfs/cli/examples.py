@@ -1,4 +1,4 @@
-"""What the pages of single verbs have beside the usage text: examples, and exit codes of their own."""
+"""Holds the examples and command-specific exit codes for the help page of each command."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ EXAMPLES = {
   p2pfs-cli help store
 """,
 }
-"""Of each verb, for its own page."""
+"""The examples on each command's help page."""
 
 CODES = {
     "store": (10, "stored, but something was left out; standard error names it"),
@@ -143,4 +143,4 @@ CODES = {
     "s3": (1, "export or import left something out, and names it"),
     "ledger": (1, "restore left conflicts, and names them"),
 }
-"""Exit codes that mean something of its own after a verb."""
+"""Exit codes that have a specific meaning for a command."""

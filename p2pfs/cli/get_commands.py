@@ -1,4 +1,4 @@
-"""Verbs that give content back: get, cat, export."""
+"""Implements the commands that retrieve content: `get`, `cat` and `export`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ STDOUT = "-"
 
 
 def get(call: Call) -> int:
-    """A whole file or directory, or a file on standard output."""
+    """Download a file or directory, or write a file to standard output."""
     target = chosen_target(call)
     if call.options["--update"]:
         return update(call, target)
@@ -29,7 +29,7 @@ def get(call: Call) -> int:
 
 
 def update(call: Call, target: str | None) -> int:
-    """A directory that is there, and how many files and links of it are new, changed, the same, deleted, and kept."""
+    """Update an existing directory, and count the new, changed, unchanged, deleted and kept files and links."""
     dry_run = call.options["--dry-run"]
     if call.options["--force"] or is_stdout(target):
         raise errors.UsageError("--update makes a directory equal; it goes with no --force, and not to standard output")
@@ -45,7 +45,10 @@ def update(call: Call, target: str | None) -> int:
 
 
 def chosen_target(call: Call) -> str | None:
-    """Where it is to go, by -o or as the last word. `HEX64 NAME` is what sha256sum prints, unless HEX64 is a name."""
+    """Return the destination, given by -o or as the last argument.
+
+    `HEX64 NAME` is treated as output of sha256sum, unless HEX64 is the name of a pin.
+    """
     target: str | None = call.options["TARGET"]
     output: str | None = call.options["--output"]
     if target is None:
@@ -61,14 +64,14 @@ def chosen_target(call: Call) -> str | None:
 
 
 def cat(call: Call) -> int:
-    """Bytes of a file on standard output."""
+    """Write a file, or a range of it, to standard output."""
     offset, length = call.size("--offset"), call.size("--length")
     write_file(call, offset or 0, length)
     return 0
 
 
 def write_file(call: Call, offset: int = 0, length: int | None = None) -> None:
-    """A file's bytes to standard output. Raises UsageError for what is none, with the command that takes it."""
+    """Write a file to standard output. For other types, raises UsageError with the command to use instead."""
     try:
         write_pieces(call.client.read(call.ref, offset, length))
     except errors.UsageError:
@@ -82,7 +85,7 @@ def write_file(call: Call, offset: int = 0, length: int | None = None) -> None:
 
 
 def write_pieces(pieces: Iterable[bytes]) -> None:
-    """Bytes to standard output, unbuffered: they are large already."""
+    """Write to standard output without buffering, because the pieces are already large."""
     from p2pfs.client.download.special_files import write_all
 
     with open(sys.stdout.fileno(), "wb", buffering=0, closefd=False) as stdout:
@@ -90,14 +93,14 @@ def write_pieces(pieces: Iterable[bytes]) -> None:
 
 
 def is_stdout(target: str | None) -> bool:
-    """True for `-`, and for a path like /dev/stdout: no result may be printed behind the bytes."""
+    """Report whether the target is `-` or a path like /dev/stdout. No result line may follow the data then."""
     from p2pfs.client.download.special_files import own_descriptor
 
     return target == STDOUT or (target is not None and own_descriptor(target) == sys.stdout.fileno())
 
 
 def export_car(call: Call) -> int:
-    """A CAR, complete under its name or not at all; `-` streams."""
+    """Export a CAR file, which appears complete or not at all. With `-`, stream it to standard output."""
     target = call.options["--output"]
     with call.output.progress(call.shown_ref) as progress:
         if is_stdout(target):

@@ -1,4 +1,4 @@
-"""The verbs that show how the cluster is: `peers` and `status`."""
+"""Implements `peers` and `status`, which show the state of the cluster."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ if TYPE_CHECKING:
     from p2pfs.core.raft.group_view import LedgerView
 
 MAX_LOST = 20
-"""Lost pins that are shown to people; --json has all."""
+"""Maximum number of lost pins in text output. --json lists all."""
 
 
 def peers(call: Call) -> int:
-    """A table of all members; `*` is the node that was asked."""
+    """Print a table of all members, with `*` marking the node that was queried."""
     titles = ("NAME", "STATE", "ADDRESS", "ZONE", "CAPACITY", "USED", "RTT", "SEEN", "VERSION", "ID")
     now = time.time()
     call.output.table(titles, (
@@ -34,14 +34,14 @@ def peers(call: Call) -> int:
 
 
 def status(call: Call) -> int:
-    """Health; exit code 0 only when healthy."""
+    """Print the cluster's health. Exits with 0 only if it is healthy."""
     found = call.client.status()
     call.output.result(plain(found), "\n".join(lines(found, time.time())))
     return 0 if found.verdict == "healthy" else 1
 
 
 def lines(found: Status, now: float) -> Iterator[str]:
-    """A status for people: the verdict, why, then a titled line for each matter that there is something to say of."""
+    """Format a status as text: the verdict, its reasons, then a titled line for each relevant topic."""
     yield found.verdict
     yield from (f"  {reason}" for reason in found.reasons)
     for title, text in _matters(found, now):
@@ -111,7 +111,7 @@ def _copies(figures: Figures, is_short: bool) -> str:
 
 
 def ledger_lines(view: LedgerView) -> Iterator[tuple[str, str]]:
-    """Leader and voters, then the lag of each node, with their titles."""
+    """Yield (title, text) for the leader and voters, and for the lag of each node."""
     leader = "no leader" if view.leader is None else f"leader {view.leader}"
     yield "ledger", f"{leader}; voters {', '.join(view.voters)}"
     yield "lag", ", ".join(f"{node.name} {node.lag if node.state == 'ok' else node.state}" for node in view.nodes)

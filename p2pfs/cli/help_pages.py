@@ -1,4 +1,4 @@
-"""What one verb does, with its options and examples: `p2pfs-cli help VERB`, `p2pfs-cli VERB --help`."""
+"""Builds the help page of one command, for `p2pfs-cli help VERB` and `p2pfs-cli VERB --help`."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from p2pfs.cli.usage import USAGE
 
 
 def help_(call: Call) -> int:
-    """A verb's page, or the whole text."""
+    """Print a command's help page, or the full usage text."""
     verb = call.options["VERB"]
     print(page(verb) if verb else USAGE, end="")
     return 0
 
 
 def asked_with(words: list[str]) -> str:
-    """What `--help` among these words shows. Raises UsageError for a verb that does not exist."""
+    """Return the help text for a command line with `--help`. Raises UsageError for an unknown command."""
     verb = next((word for word in words if word in EXAMPLES), None)
     if verb is None and not words[0].startswith("-"):
-        verb = words[0]  # `add --help`: the page says which one was meant
+        verb = words[0]  # `add --help`: the error suggests the command that was meant
     return page(verb) if verb else USAGE
 
 
 def page(verb: str) -> str:
-    """All that the usage text says of one verb, and examples. Raises UsageError when there is none."""
+    """Return a command's description, usage, options and examples. Raises UsageError for an unknown command."""
     if verb not in EXAMPLES:
         from p2pfs.cli import usage_errors
 
@@ -51,7 +51,7 @@ def page(verb: str) -> str:
 
 
 def does(verb: str) -> list[tuple[str, str]]:
-    """Name and description of a verb, or of each of its subcommands, as they stand in the list of all."""
+    """Return the name and description of a command, or of each of its subcommands, from the usage text."""
     titles = ("content", "the cluster", "your shell")
     entries = (text.strip().partition("  ") for title in titles for text in grammar.entries(f"Verbs for {title}"))
     return [

@@ -1,4 +1,4 @@
-"""`ls`: a table that fits the terminal for people, and the lines that it always printed for programs."""
+"""Implements `ls`, which prints a table fitted to the terminal, or a stable line format for scripts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 Row = TypeVar("Row")
 
 FIRST = 100
-"""So many rows say how wide the column of names has to be; if there are more, it takes the room that there is."""
+"""Number of rows used to size the name column. With more rows, the column takes all available width."""
 KINDS = {"file": "file", "directory": "dir", "symlink": "link", None: "-"}
 ELLIPSIS = "\u2026"
 ORDERS: dict[str, Callable[[Any], Any]] = {
@@ -32,9 +32,7 @@ ORDERS: dict[str, Callable[[Any], Any]] = {
 
 
 def ls(call: Call) -> int:
-    """Each name once, the versions of one, the entries of a directory, the objects of a bucket, all buckets, or names
-    that are gone.
-    """
+    """List names, a name's versions, a directory's entries, a bucket's objects, all buckets, or removed names."""
     options = call.options
     if options["--removed"]:
         return _removed(call)
@@ -57,7 +55,7 @@ def ls(call: Call) -> int:
 
 
 def _rows(call: Call, ref: str | None, is_for_people: bool) -> Iterator[Shown]:
-    """What a REF means; what nothing is called may be a pattern."""
+    """Yield the rows for a REF. A REF that is not found may be a glob pattern."""
     if ref is not None:
         try:
             yield from call.client.ls(ref)
@@ -83,14 +81,14 @@ def _ordered(call: Call, rows: Iterator[Row]) -> Iterator[Row]:
 
 
 def name_of(row: Shown) -> str:
-    """What a row can be called by: its CID, or its link."""
+    """Return the REF of a row: its link if it has one, otherwise its CID."""
     return str(getattr(row, "link", None) or row.cid)
 
 
-# --- for people --------------------------------------------------------------------------------------
+# --- terminal output ---------------------------------------------------------------------------------
 
 def table(rows: Iterator[Shown], columns: int) -> Iterator[str]:
-    """Name, size, date, kind and the ends of the CID, in so many columns; it begins before the last row is there."""
+    """Yield lines of name, size, date, type and shortened CID that fit `columns`, without waiting for all rows."""
     first = list(itertools.islice(rows, FIRST))
     has_dates = any(_date_of(row) is not None for row in first)
     room = max(10, columns - (47 if has_dates else 29))
@@ -107,7 +105,7 @@ def _title(row: Shown) -> str:
 
 
 def _date_of(row: Shown) -> float | None:
-    """When it was stored or changed; of a name that is gone, until when it can be restored."""
+    """Return when a row was stored or modified, or for a removed name, until when it can be restored."""
     if getattr(row, "versions", None) and (until := getattr(row, "until", None)):
         return float(until)
     found: float | None = getattr(row, "created", None) or (getattr(row, "mtime", None) or [None])[0]
@@ -115,12 +113,12 @@ def _date_of(row: Shown) -> float | None:
 
 
 def date(seconds: float | None) -> str:
-    """Wall clock for people, to the minute."""
+    """Format a Unix time as local time, to the minute."""
     return "-" if seconds is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds))
 
 
 def cells(text: str) -> int:
-    """Columns that a terminal takes for it: two for most of CJK and emoji."""
+    """Return the text's width in terminal columns. Most CJK characters and emoji take two."""
     if text.isascii():
         return len(text)
     from rich.cells import cell_len
@@ -129,7 +127,7 @@ def cells(text: str) -> int:
 
 
 def fitted(text: str, width: int) -> str:
-    """Exactly so wide: filled up, or with its middle left out, as both ends of a path tell more."""
+    """Pad or shorten text to exactly `width`. The middle is cut, because the ends of a path say the most."""
     if cells(text) > width:
         head, tail = text[: width // 2], text[-(width // 2):]
         while cells(head) + cells(tail) >= width:
@@ -139,7 +137,7 @@ def fitted(text: str, width: int) -> str:
 
 
 def _versions(call: Call, name: str) -> int:
-    """The versions of a name with their whole CIDs, since that is what a version goes by."""
+    """List a name's versions with their full CIDs, which is how versions are referred to."""
     rows = _ordered(call, call.client.history(name))
     if call.output.is_json or not sys.stdout.isatty():
         call.output.rows((plain(row), _version_line(row)) for row in rows)
@@ -155,7 +153,7 @@ def _versions(call: Call, name: str) -> int:
 
 
 def _removed(call: Call) -> int:
-    """Names that are gone, of each pattern in turn."""
+    """List the removed names that match each pattern in turn."""
     unknown: list[str] = []
 
     def found() -> Iterator[Listed]:
@@ -186,7 +184,7 @@ def _version_line(row: Listed) -> str:
 
 
 def _utc(seconds: float | None) -> str:
-    """Wall clock for programs."""
+    """Format a Unix time as ISO 8601 UTC, for scripts."""
     return "-" if seconds is None else time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
 
 

@@ -1,4 +1,4 @@
-"""The verbs for looking after a cluster: they run the node's background work now, and tell what came of it."""
+"""Implements the maintenance commands, which trigger a node's background work and report the result."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
     from p2pfs.client.reports import Audited, AuditStep, DrainStep, ScrubStep
 
 MAX_NAMED = 20
-"""Pins that are named to people; --json has more."""
+"""Maximum number of pins in text output. --json lists more."""
 HOW_FAR = "p2pfs-cli status shows how far it is"
 
 
 def audit(call: Call) -> int:
-    """Compare and repair now; with --wait 1 when something is missing or unreadable at the end."""
+    """Audit and repair now. With --wait, exits with 1 if anything is still missing or unreadable."""
     with call.output.steps(audit_steps()) as progress:
         audited = call.client.audit(wait=call.options["--wait"], progress=progress)
     if not audited.is_done:
@@ -49,12 +49,12 @@ def _audited(audited: Audited) -> str:
 
 
 def audit_steps() -> Callable[[AuditStep], Step]:
-    """The steps of one audit as bars show them."""
+    """Return a function that converts the progress reports of one audit to progress bar steps."""
     fetched_before: int | None = None
 
     def step_of(step: AuditStep) -> Step:
         nonlocal fetched_before
-        # The node counts what it fetched since it was started.
+        # The node's counter is cumulative since it started.
         if fetched_before is None:
             fetched_before = step.fetched_bytes
         fetched_bytes = step.fetched_bytes - fetched_before
@@ -66,7 +66,7 @@ def audit_steps() -> Callable[[AuditStep], Step]:
 
 
 def scrub(call: Call) -> int:
-    """Verify all blocks now; with --wait 1 when bad ones could not be healed."""
+    """Verify all blocks now. With --wait, exits with 1 if a corrupt block could not be repaired."""
     with call.output.steps(_scrub_step) as progress:
         scrubbed = call.client.scrub(wait=call.options["--wait"], progress=progress)
     if not scrubbed.is_done:
@@ -84,12 +84,12 @@ def scrub(call: Call) -> int:
 
 
 def _scrub_step(step: ScrubStep) -> Step:
-    # How many bytes there are in all nobody counts beforehand; shards are of about the same size.
+    # The total size is not known in advance, so extrapolate: shards are about equally large.
     return Step("scrub", step.bytes, step.bytes * step.total // step.done if step.done else None)
 
 
 def gc(call: Call) -> int:
-    """Collect now; 1 when something holds it up, unless it was only asked what would be."""
+    """Collect garbage now. Exits with 1 if collection is blocked, except in a dry run."""
     dry_run = call.options["--dry-run"]
     with call.output.steps(audit_steps()) as progress:
         collected = call.client.gc(dry_run=dry_run, progress=progress)
@@ -106,7 +106,7 @@ def gc(call: Call) -> int:
 
 
 def raise_copies(call: Call) -> int:
-    """More copies of what was stored with fewer."""
+    """Raise the replica count of pins that were stored with a lower one."""
     ref = call.ref if call.options["REF"] else None
     with call.output.steps(audit_steps()) as progress:
         raised = call.client.raise_copies(ref, replicas=call.count("--replicas"), progress=progress)
@@ -117,7 +117,7 @@ def raise_copies(call: Call) -> int:
 
 
 def can_stop(call: Call) -> int:
-    """0 when the others can do without this node."""
+    """Exit with 0 if the cluster can do without this node."""
     with call.output.steps(audit_steps()) as progress:
         found = call.client.can_stop(progress=progress)
     text = "this node can be switched off" if found.can_stop else "this node is needed"
@@ -130,7 +130,7 @@ def can_stop(call: Call) -> int:
 
 
 def drain(call: Call) -> int:
-    """Give everything to the others, or take it back; with --wait 0 only when this node can be stopped."""
+    """Start or cancel a drain. With --wait, exits with 0 only once this node can be stopped."""
     most, told = 0, ""
 
     def draw(step: DrainStep) -> Step:

@@ -1,4 +1,4 @@
-"""Verbs for what is stored and what it is called: ls (see `listing`), stat, df, explain, rm, restore."""
+"""Implements the commands for stored names: `stat`, `df`, `explain`, `rm` and `restore`. See `ls_command` for `ls`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def stat(call: Call) -> int:
-    """Figures, one a line."""
+    """Print the details of each REF, one field per line."""
     def one(ref: str) -> None:
         found = call.client.stat(ref)
         lines = [
@@ -38,7 +38,7 @@ def stat(call: Call) -> int:
 
 
 def df(call: Call) -> int:
-    """The room of the cluster: a line for each node, then what it means."""
+    """Print the disk usage of each node, then a summary for the cluster."""
     room = call.client.room()
     if call.output.is_json:
         call.output.result(plain(room), "")
@@ -57,7 +57,7 @@ def df(call: Call) -> int:
 
 
 def explain(call: Call) -> int:
-    """A line a block, then what they add up to; 1 when a block has fewer copies than wanted."""
+    """Print a line for each block, then the totals. Exits with 1 if a block is under-replicated."""
     explained = call.client.explain(call.ref)
     call.output.rows(
         (
@@ -79,7 +79,7 @@ def explain(call: Call) -> int:
 
 
 def remove(call: Call) -> int:
-    """Which pins are gone, and until when they can come back."""
+    """Remove pins, and print which were removed and until when they can be restored."""
     from p2pfs.client.api.names import is_pattern
 
     is_dry, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
@@ -100,7 +100,7 @@ def remove(call: Call) -> int:
 
 
 def _what_went(removed: list[Removed], is_dry: bool, pattern: str | None) -> str:
-    """`pattern`: what brings several names back at once; None: nothing does."""
+    """Summarize a removal. `pattern` restores all the names at once, or is None if no pattern does."""
     if not removed:
         return "nothing is to be removed"
     names = {row.name for row in removed}
@@ -116,7 +116,7 @@ def _what_went(removed: list[Removed], is_dry: bool, pattern: str | None) -> str
 
 
 def restore(call: Call) -> int:
-    """Which pins are there again, or would be."""
+    """Restore removed pins and print them. A dry run only prints them."""
     is_dry = call.options["--dry-run"]
 
     def one(ref: str) -> None:
@@ -129,7 +129,7 @@ def restore(call: Call) -> int:
 
 
 def each(call: Call, one: Callable[[str], None]) -> int:
-    """Do each REF; the exit code of the worst failure, after all were tried."""
+    """Call `one` for every REF, continuing after errors, and return the highest exit code."""
     if len(call.refs) == 1:
         one(call.ref)
         return 0

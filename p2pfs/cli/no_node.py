@@ -1,4 +1,4 @@
-"""Why no node answers, as far as this machine can tell: for `doctor`. It only looks."""
+"""Diagnoses for `doctor` why no node responds, using read-only checks on this machine."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ STATES = {
     "D": "it waits for a disk that does not answer: look at `dmesg`",
     "Z": "it has ended, and its parent did not notice: restart the service",
 }
-"""By the letter of proc(5)."""
+"""Advice for each process state letter of proc(5)."""
 
 
 def why_no_node(address: str, error: errors.P2pfsError) -> list[Finding]:
-    """What is wrong; at least one finding."""
+    """Return at least one finding that explains why the node does not respond."""
     if not is_socket_path(address):
         host = address.rpartition(":")[0]
         return [Finding("", str(error), f"run `p2pfs-cli doctor` on {host}; if a node answers there, look for a "
@@ -57,7 +57,7 @@ def _at_socket(path: str, error: errors.P2pfsError) -> Finding:
 
 
 def _let_in(path: str) -> str:
-    """What lets this user in where a path may be opened by its owner and group only."""
+    """Return advice on how this user can get access to a path restricted to its owner and group."""
     while path and not os.path.exists(path):
         path = os.path.dirname(path)
     try:
@@ -93,13 +93,13 @@ def _own_log() -> str:
 
 
 def _journal() -> str:
-    """What the service said last, if this user may read it, and where the rest is."""
+    """Return the command that shows the service's log, and its last lines if this user may read them."""
     where = f"its log: `journalctl -u {UNIT} -n 50`"
     if shutil.which("journalctl") is None:
         return where
     command = ["journalctl", "-u", UNIT, "-n", str(LAST_LINES), "-o", "cat", "--no-pager", "-q"]
     with contextlib.suppress(OSError, subprocess.SubprocessError):
-        said = subprocess.run(  # noqa: S603 - nothing in it is anybody's input
+        said = subprocess.run(  # noqa: S603 - the command contains no user input
             command, capture_output=True, text=True, errors="replace", timeout=JOURNAL_S, check=False
         )
         if lines := said.stdout.splitlines():
@@ -108,17 +108,17 @@ def _journal() -> str:
 
 
 def _who_listens(path: str) -> int | None:
-    """The process behind a control socket; None when nobody listens any more."""
+    """Return the PID listening on a control socket, 0 if it cannot be determined, or None if there is no listener."""
     with socket.socket(socket.AF_UNIX) as probe:
         try:
             probe.settimeout(1.0)
             probe.connect(path)
-            # The one that called listen(2), whoever accepts.
+            # This is the process that called listen(2), whichever one accepts.
             return int(struct.unpack("3i", probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0])
         except ConnectionRefusedError:
             return None
         except OSError:
-            return 0  # its queue is full: it hangs
+            return 0  # the backlog is full, so the process is hung
 
 
 def _state(pid: int) -> str:
@@ -128,7 +128,7 @@ def _state(pid: int) -> str:
 
 
 def _elsewhere(address: str) -> list[Finding]:
-    """Other control sockets on this machine that somebody may have meant."""
+    """Return findings for other control sockets on this machine that the user may have meant."""
     known = {SYSTEM_SOCKET, default_address()} - {address}
     return [
         Finding("", f"another node listens at {path}", f"`export P2PFS_NODE={path}`, if that is the one", False)

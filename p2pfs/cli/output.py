@@ -1,4 +1,4 @@
-"""What the commands show: results on standard output, everything else on standard error."""
+"""Writes command output: results go to standard output, and everything else to standard error."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Told = TypeVar("Told")
 
 
 class Step(NamedTuple):
-    """How far the node's work is, as a bar shows it."""
+    """The progress of a node's work, as shown by a progress bar."""
 
     label: str
     done: int
@@ -31,29 +31,29 @@ class Step(NamedTuple):
 
 
 class Output:
-    """Where results, remarks, progress and errors of one command go, and in which form."""
+    """Routes and formats the results, remarks, progress and errors of one command."""
 
     def __init__(self, is_json: bool, is_quiet: bool) -> None:
         self.is_json = is_json
         self._is_terminal = sys.stdout is not None and sys.stdout.isatty()
         self._is_watched = sys.stderr.isatty() and not is_quiet
         for stream in (sys.stdout, sys.stderr):
-            # File names are UTF-8, wherever they are shown; bytes that are no text come out as they went in.
+            # File names are always written as UTF-8, and undecodable bytes pass through unchanged.
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(encoding="utf-8", errors="surrogateescape")
 
     def result(self, row: dict[str, Any], text: str) -> None:
-        """One result: a JSON object or a line of text, out at once."""
+        """Print one result as JSON or text, and flush it."""
         line = json.dumps(row) if self.is_json else self.clean(text)
         print(line, flush=True)
 
     def rows(self, rows: Iterable[tuple[dict[str, Any], str]]) -> None:
-        """Many results, buffered; each is one line, whatever a name in it holds: --json tells the name as it is."""
+        """Print results, buffered and one per line even if a name has newlines. --json gives the exact name."""
         for row, text in rows:
             print(json.dumps(row) if self.is_json else one_line(self.clean(text)))
 
     def table(self, titles: Sequence[str], rows: Iterable[tuple[dict[str, Any], Sequence[str]]]) -> None:
-        """Results in columns as wide as their widest cell; JSON lines with --json."""
+        """Print results in aligned columns, or as JSON lines with --json."""
         rows = list(rows)
         if self.is_json:
             return self.rows((row, "") for row, _ in rows)
@@ -65,20 +65,20 @@ class Output:
         return None
 
     def clean(self, text: str) -> str:
-        """A result as standard output may see it: a stored name cannot command a terminal, a pipe gets it as it is."""
+        """Neutralize control characters if standard output is a terminal. A pipe gets the text unchanged."""
         return printable(text) if self._is_terminal else text
 
     def remark(self, text: str) -> None:
-        """Something good to know, for a person who watches."""
+        """Print a hint if standard error is a terminal and --quiet is not set."""
         if self._is_watched:
             say(printable(text))
 
     def finding(self, text: str) -> None:
-        """What a check found wrong: said wherever standard error goes, as the exit code needs its reason."""
+        """Print a problem found by a check. It is never suppressed, because it explains the exit code."""
         say(f"p2pfs-cli: {printable(text)}")
 
     def error(self, error: errors.P2pfsError, cause: BaseException | None = None) -> None:
-        """What went wrong: for people, and with --json for programs; `cause`, if it was no error of ours."""
+        """Print an error as text, and with --json also as JSON. `cause` is the original exception if not ours."""
         say(f"p2pfs-cli: error: {message(str(error))}")
         for note in notes(cause or error):
             say(f"p2pfs-cli: {printable(note)}")
@@ -87,7 +87,7 @@ class Output:
 
     @contextlib.contextmanager
     def progress(self, label: str) -> Iterator[Callable[[Progress], None] | None]:
-        """A callback that draws a bar with rate and time left; None when nobody watches."""
+        """Yield a callback that draws a bar with rate and time left, or None if progress is not shown."""
         bar = Bar(label) if self._is_watched else None
         try:
             yield None if bar is None else bar.show
@@ -97,7 +97,7 @@ class Output:
 
     @contextlib.contextmanager
     def steps(self, step_of: Callable[[Told], Step]) -> Iterator[Callable[[Told], None] | None]:
-        """A callback that draws what the node tells, a bar for each label in turn; None when nobody watches."""
+        """Yield a callback that draws one bar for each label in turn, or None if progress is not shown."""
         if not self._is_watched:
             yield None
             return
@@ -120,42 +120,42 @@ class Output:
 
 
 def notes(error: BaseException | None) -> Iterator[str]:
-    """What was noted on the way of an error, and of those that it was made of."""
+    """Yield the notes attached to an exception and to its chain of causes."""
     while error is not None:
         yield from getattr(error, "__notes__", ())
         error = error.__cause__ or error.__context__
 
 
 def say(text: str) -> None:
-    """A line on standard error. Where that takes nothing, results and exit code are the truth all the same."""
+    """Print a line on standard error. A write error is ignored, so it cannot affect the results or exit code."""
     if "JOURNAL_STREAM" in os.environ:
         from p2pfs.logs import failure
 
-        text = failure(text)  # nobody watches there, so it is no remark
+        text = failure(text)  # remarks are not printed to the journal, so this is a failure
     try:
         print(text, file=sys.stderr, flush=True)
     except OSError:
-        # Nothing that is still buffered may complain again at exit.
+        # Keep buffered output from failing again at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
 
 
 def one_line(text: str) -> str:
-    """Text that ends no line: a name with a line end in it cannot pass for two results."""
+    """Replace line breaks, so that a name containing one cannot pass for two results."""
     return text.replace("\n", "?").replace("\r", "?")
 
 
 def open_stderr() -> None:
-    """With standard error closed (`2>&-`) nobody wants messages; without this they would go to standard output."""
+    """If standard error is closed (`2>&-`), discard messages. They would otherwise go to standard output."""
     if sys.stderr is None:
         sys.stderr = open(os.devnull, "w")  # noqa: SIM115 - for as long as the process lives
 
 
 def require_stdout() -> None:
-    """Raise UsageError when standard output is closed (`>&-`): the results, and a CID is one, would be lost."""
+    """Raise UsageError if standard output is closed (`>&-`), because results such as a CID would be lost."""
     if sys.stdout is None:
         raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
 
 
 def silence_stdout() -> None:
-    """After standard output failed: nothing that is still buffered may complain again at exit."""
+    """Redirect standard output to /dev/null after a failure, so that buffered data does not fail again at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)

@@ -1,4 +1,5 @@
-"""A progress bar that fits its terminal: rate and time left always show, the name has what is left of the line."""
+"""Draws a progress bar that fits the terminal. Rate and time left always show, and the name gets the remaining width.
+"""
 
 from __future__ import annotations
 
@@ -14,24 +15,24 @@ if TYPE_CHECKING:
     from p2pfs.client.answers import Progress
 
 PROGRESS_AFTER_S = 0.5
-"""What is over sooner shows no progress."""
+"""Operations that finish sooner show no progress bar."""
 EACH_S = 0.1
 COLUMNS = 80
-"""Of a terminal that does not say: a serial console has 0."""
+"""Width assumed when the terminal reports none, as a serial console does."""
 MIN_BAR = 10
 MIN_NAME = 16
-"""Columns that a longer name keeps; where that is too much, a shorter form is taken."""
+"""Minimum width for a long name. If it does not fit, a shorter format is used."""
 FORMS = (
     "{percentage:3.0f}%|{bar}| {n_fmt}/{total_fmt} [{elapsed}<{remaining}, {rate_fmt}]",
     "{percentage:3.0f}% {n_fmt}/{total_fmt} [{remaining}, {rate_fmt}]",
     "{percentage:3.0f}% {remaining} {rate_fmt}",
 )
 ENDLESS = ("{n_fmt} [{elapsed}, {rate_fmt}]", "{n_fmt} {rate_fmt}")
-"""Where nobody knows how much it will be."""
+"""Formats for an unknown total."""
 
 
 class Bar:
-    """Appears once the work turns out to be long."""
+    """A progress bar that appears only once the work turns out to be slow."""
 
     def __init__(self, label: str, unit: str = "B") -> None:
         self.label = label
@@ -40,11 +41,11 @@ class Bar:
         self._bar: Any = None
 
     def show(self, progress: Progress) -> None:
-        """Draw how far a transfer is."""
+        """Draw the progress of a transfer."""
         self.draw(progress.bytes, progress.size)
 
     def draw(self, done: int, total: int | None) -> None:
-        """Draw how far it is; without a total only how much. A terminal that went away ends no transfer."""
+        """Draw the progress, or only the amount if there is no total. Terminal errors never abort the transfer."""
         with contextlib.suppress(OSError):
             self._draw(done, total)
 
@@ -61,23 +62,23 @@ class Bar:
                 total=total, unit=self._unit, unit_scale=bool(self._unit), unit_divisor=1024, leave=False,
                 ncols=columns() - 1, nrows=20, mininterval=0, miniters=0, delay=1e-9, file=sys.stderr,
             )
-            # It has been under way for longer than its bar: the first rate counts from the beginning too.
+            # The work started before the bar appeared, so compute the first rate from the real start.
             self._bar.start_t = self._bar.last_print_t = time.time() - (now_s - self._begin_s)
         self._bar.total = total
         self._fit(columns())
         self._bar.update(done - self._bar.n)
 
     def _fit(self, width: int) -> None:
-        """Choose the form and the length of the name for a line of so many columns."""
+        """Choose the format and the length of the name for a line of `width` columns."""
         if self._bar.ncols != width - 1:
-            # It would blank out what it wrote last, over several lines where that was a longer one.
+            # tqdm would pad over its previous output, which wraps if the terminal has become narrower.
             self._bar.fp.write("\r\033[K")
             self._bar.sp = self._bar.status_printer(self._bar.fp)
-        self._bar.ncols = width - 1  # after a full line some terminals begin another
+        self._bar.ncols = width - 1  # some terminals wrap after a full line
         facts = {**self._bar.format_dict, "ncols": None, "prefix": ""}
         label = printable(self.label)
         for form in FORMS if self._bar.total else ENDLESS:
-            # What else is in the line may be longer at the next look: a digit more, an hour.
+            # Leave slack, because the other fields may grow by a digit or an hour before the next redraw.
             facts["bar_format"] = form.replace("{bar}", " " * MIN_BAR)
             room = width - len(self._bar.format_meter(**facts)) - 5
             if room >= min(len(label), MIN_NAME):
@@ -87,19 +88,19 @@ class Bar:
         self._bar.bar_format = "{desc}" + form
 
     def close(self) -> None:
-        """Take the bar away."""
+        """Remove the bar from the terminal."""
         if self._bar is not None:
             with contextlib.suppress(OSError):
                 self._bar.close()
 
 
 def columns() -> int:
-    """How wide the terminal is now."""
+    """Return the current width of the terminal."""
     return os.get_terminal_size(sys.stderr.fileno())[0] or COLUMNS
 
 
 def shortened(text: str, width: int) -> str:
-    """The end of a text that is too long for so many columns: of a path that tells most."""
+    """Shorten text to `width` columns by keeping its end, the most informative part of a path."""
     from tqdm.utils import disp_len
 
     if disp_len(text) <= width:

@@ -1,4 +1,4 @@
-"""`s3 export`, `s3 import` and the `ledger` commands."""
+"""Implements the backup and recovery commands: `s3 export`, `s3 import` and `ledger`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def export_buckets(call: Call) -> int:
-    """1 if the backup is not complete."""
+    """Back up all buckets. Exits with 1 if the backup is incomplete."""
     with call.output.progress("export") as progress:
         done = call.client.export_buckets(
             call.options["BACKUP"], content=not call.options["--metadata-only"], keep=call.count("--keep"),
@@ -34,7 +34,7 @@ def export_buckets(call: Call) -> int:
 
 
 def import_buckets(call: Call) -> int:
-    """1 if a row could not be written. That the cluster has something newer is no failure."""
+    """Import a backup. Exits with 1 if a row could not be written; newer data in the cluster is not a failure."""
     with call.output.progress("import") as progress:
         done = call.client.import_buckets(
             call.options["BACKUP"], call.options["SCOPE"], force=call.options["--force"],
@@ -49,7 +49,7 @@ def import_buckets(call: Call) -> int:
 
 
 def ledger(call: Call) -> int:
-    """Conflicts, leadership, and the acceptance of a loss."""
+    """Run a `ledger` subcommand: manage conflicts, transfer leadership, or accept a loss of metadata."""
     options, report = call.options, functools.partial(_show, call)
     scope, history = options["SCOPE"], options["--history"]
     if options["transfer-leader"]:
@@ -90,7 +90,7 @@ def _named(name: str, version_id: str) -> str:
 
 
 def _show(call: Call, row: RowResult) -> None:
-    """Each row that the operator has to know of; an access key that comes back may have been removed on purpose."""
+    """Print a row that needs attention. That includes a restored access key, which may have been removed on purpose."""
     is_routine = row.outcome == "unchanged" or (row.outcome == "restored" and row.kind != "key")
     if row.reason or not is_routine:
         name = f"access key {row.name}" if row.kind == "key" else _named(row.name, row.version_id)

@@ -1,4 +1,4 @@
-"""From the words of a command line to an exit code. Imports are lazy throughout: a short command starts quickly."""
+"""Parses the command line, runs the command, and returns its exit code. Imports are lazy to keep startup fast."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SIGPIPE_EXIT = 128 + signal.SIGPIPE
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Run one command; its exit code, as `p2pfs-cli --help` lists them."""
+    """Run one command and return its exit code, as listed by `p2pfs-cli --help`."""
     words = list(sys.argv[1:] if argv is None else argv)
     signal.signal(signal.SIGTERM, _interrupt)
     open_stderr()
@@ -44,13 +44,13 @@ def main(argv: Sequence[str] | None = None) -> int:
         output.error(interrupted, signalled)
         return interrupted.exit_code
     except BrokenPipeError:
-        # Whoever read our output (`| head`) has seen enough.
+        # The reader of our output has closed the pipe, as `| head` does.
         silence_stdout()
         return SIGPIPE_EXIT
     except OSError as error:
         from p2pfs.client.local_files import local_error
 
-        # An error of a file names it; what has no name is where the results go.
+        # File errors carry a file name, so one without a name comes from standard output.
         failure = local_error(error, None if error.filename else "standard output")
         output.error(failure)
         silence_stdout()
@@ -58,9 +58,9 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def parse(words: list[str]) -> dict[str, Any]:
-    """The options and arguments by their names in the usage text, None for those of other verbs.
+    """Return the options and arguments by their names in the usage text; those of other commands are None.
 
-    Raises UsageError; exits for --help, --version.
+    Raises UsageError, and exits for --help and --version.
     """
     shown, our_version = io.StringIO(), f"p2pfs-cli {version.VERSION}"
     try:
@@ -80,19 +80,19 @@ def parse(words: list[str]) -> dict[str, Any]:
         text = shown.getvalue()
         if text.strip() != our_version:
             text = help_pages.asked_with(words)
-        print(text, end="", flush=True)  # at once: when it gets nowhere, that is told
+        print(text, end="", flush=True)  # flush now, so that a write error is reported
         raise
 
 
 def _from_home(path: Any) -> Any:
-    """A shell leaves the ~ of `--output=~/x`, and one in quotes, to us. A folder of that name is what it says."""
+    """Expand a ~ that the shell left alone, as in `--output=~/x` or in quotes, unless a directory `~` exists."""
     if isinstance(path, list):
         return [_from_home(one) for one in path]
     return os.path.expanduser(path) if path and path.startswith("~/") and not os.path.lexists("~") else path
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    """Run the verb that was named."""
+    """Run the selected command within its deadline, and return its exit code."""
     verb = next(name for name in VERBS if options[name])
     call = Call(options, output)
     try:

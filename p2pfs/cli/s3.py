@@ -1,4 +1,4 @@
-"""The verbs about buckets: `s3 key`, `s3 quota`, `snapshot`, and `ls s3://`."""
+"""Implements the bucket commands: `s3 key`, `s3 quota`, `snapshot` and `ls s3://`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from p2pfs.cli.recovery import export_buckets, import_buckets
 
 
 def s3(call: Call) -> int:
-    """Access keys for S3 clients: a new one, all, or one less; and how much a bucket may hold; backups."""
+    """Run an `s3` subcommand: create, list or remove access keys, manage a quota, or export or import a backup."""
     if call.options["export"]:
         return export_buckets(call)
     if call.options["import"]:
@@ -31,7 +31,7 @@ def s3(call: Call) -> int:
 
 
 def _quota(call: Call) -> int:
-    """As it is now; with SIZE after it was changed."""
+    """Print a bucket's quota, after setting it if SIZE is given."""
     text = call.options["SIZE"]
     wanted = 0 if text == "none" else None if text is None else units.parse_size(text)
     found = call.client.bucket_quota(call.options["BUCKET"], wanted)
@@ -41,7 +41,7 @@ def _quota(call: Call) -> int:
 
 
 def _new_key(call: Call) -> int:
-    """As the lines that S3 clients read from their environment; the secret is shown this once."""
+    """Create an access key and print it as environment variables for S3 clients. The secret is shown only once."""
     made = call.client.new_access_key(role=call.options["--role"] or "store", bucket=call.options["--bucket"])
     call.output.result(plain(made), f"AWS_ACCESS_KEY_ID={made.access_key}\nAWS_SECRET_ACCESS_KEY={made.secret_key}")
     call.output.remark(
@@ -52,7 +52,7 @@ def _new_key(call: Call) -> int:
 
 
 def list_buckets(call: Call) -> int:
-    """Each with the number of objects in it, and the bytes of all their versions."""
+    """List the buckets, each with its object count and the total size of all versions."""
     call.output.table(("BUCKET", "OBJECTS", "BYTES"), (
         (plain(bucket), (f"s3://{bucket.name}", number(bucket.objects), number(bucket.bytes)))
         for bucket in call.client.buckets()
@@ -61,7 +61,7 @@ def list_buckets(call: Call) -> int:
 
 
 def snapshot(call: Call) -> int:
-    """The CID of all that is in a bucket, and the pin's name."""
+    """Pin a snapshot of a bucket, and print its CID and name."""
     made = call.client.snapshot(call.options["BUCKET"])
     call.output.result(plain(made), f"{made.cid}  {made.name}")
     call.output.remark(f"{counted(made.objects, 'object')}, {sized(made.size)}")

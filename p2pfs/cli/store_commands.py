@@ -1,4 +1,4 @@
-"""Verbs that bring content in: store, import; and id, which only names it."""
+"""Implements the upload commands `store` and `import`, and `id`, which only computes a CID."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 STDIN = "-"
 LEFT_OUT_EXIT = 10
 NAMED = 20
-"""So many things that were left out are named."""
+"""Maximum number of skipped entries in text output."""
 
 
 def store(call: Call) -> int:
-    """Each PATH on its own; the others go on when one fails."""
+    """Store each PATH separately, continuing with the others if one fails."""
     name, paths = call.options["--name"], call.options["PATH"]
     if name is not None and len(paths) > 1:
         raise errors.UsageError("--name is one pin's name, but several PATHs are given")
@@ -57,7 +57,7 @@ def store(call: Call) -> int:
 
 @contextlib.contextmanager
 def resumable(call: Call, path: str) -> Iterator[None]:
-    """What was sent of a file stays for a while, but for what is encrypted: that has another key each time."""
+    """On Ctrl-C, note that the store can be resumed. Encrypted ones cannot, because each gets a new key."""
     try:
         yield
     except KeyboardInterrupt as error:
@@ -67,12 +67,12 @@ def resumable(call: Call, path: str) -> Iterator[None]:
 
 
 def tell_namesakes(call: Call, paths: list[str]) -> None:
-    """Say which PATHs get one name: each is then a newer version of the one before. Raises UsageError with --keep."""
+    """Warn if several PATHs get the same name and so become versions of each other. Raises UsageError with --keep."""
     from p2pfs.tree import own_name
 
     by_name: dict[str, dict[str, str]] = {}
     for path in paths if len(paths) > 1 and not call.encrypt else ():
-        with contextlib.suppress(errors.NotFound, OSError):  # which the store itself tells
+        with contextlib.suppress(errors.NotFound, OSError):  # the store itself reports these
             by_name.setdefault(os.fsdecode(own_name(os.fsencode(path))), {})[os.path.realpath(path)] = path
     for name, alike in by_name.items():
         if len(alike) > 1:
@@ -83,7 +83,7 @@ def tell_namesakes(call: Call, paths: list[str]) -> None:
 
 
 def tell_missed(call: Call, path: str, left_out: list[LeftOut]) -> bool:
-    """Say what is not stored as it should be; True when that is only what nobody can store."""
+    """Report skipped and changed entries. Returns True if there are none other than special files."""
     wanted = [one for one in left_out if one.kind != "special"]
     for one in wanted[:NAMED]:
         call.output.finding(one.reason)
@@ -100,7 +100,7 @@ def tell_missed(call: Call, path: str, left_out: list[LeftOut]) -> bool:
 
 @contextlib.contextmanager
 def opened(path: str) -> Iterator[str | io.FileIO]:
-    """A path as it is; for `-` standard input, unbuffered so that nothing is read in vain."""
+    """Yield the path unchanged, or for `-` standard input, unbuffered so that nothing is read ahead."""
     if path != STDIN:
         yield path
         return
@@ -113,7 +113,7 @@ def opened(path: str) -> Iterator[str | io.FileIO]:
 
 
 def left_out(call: Call) -> dict[str, Any]:
-    """What to leave out of directories, as `Client.store` and `choosing.choose` take it."""
+    """Return the exclusion options as keyword arguments for `Client.store` and `exclude.choose`."""
     return {
         "exclude": call.options["--exclude"] or (), "exclude_from": call.options["--exclude-from"] or (),
         "one_file_system": bool(call.options["--one-file-system"]),
@@ -121,7 +121,7 @@ def left_out(call: Call) -> dict[str, Any]:
 
 
 def for_each(call: Call, paths: list[str], one: Callable[[str], None]) -> int:
-    """Do each; the exit code of the worst failure, after all were tried."""
+    """Call `one` for every path, continuing after errors, and return the highest exit code."""
     worst = 0
     for path in paths:
         try:
@@ -135,7 +135,7 @@ def for_each(call: Call, paths: list[str], one: Callable[[str], None]) -> int:
 
 
 def import_car(call: Call) -> int:
-    """The roots of a CAR."""
+    """Import a CAR file and print its roots."""
     path = call.options["FILE"]
     with call.output.progress(path) as progress, opened(path) as source:
         imported = call.client.import_car(
@@ -152,7 +152,7 @@ def import_car(call: Call) -> int:
 
 
 def id_(call: Call) -> int:
-    """CIDs without a node."""
+    """Compute and print CIDs locally, without a node."""
     from p2pfs.client.upload.exclude import choose
     from p2pfs.core.ipld.profile import profile
     from p2pfs.identify import identify

@@ -1,4 +1,4 @@
-"""The verb `top`: one node's view of the cluster, again and again, from what every node answers."""
+"""Implements `top`, a live display of one node's view of the cluster, using requests that every node supports."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ if TYPE_CHECKING:
 
 EVERY_S = 2.0
 ANSWER_S = 10.0
-"""For each question: a node that takes longer is said to be away."""
+"""Timeout of each request. A node that takes longer is shown as not responding."""
 KEY_S = 0.25
 
 
 def look(client: Client) -> Look:
-    """Ask once."""
+    """Poll the node once for its status, peers and metrics."""
     status, peers, counts = client.status(), client.peers(), counts_of(client.metrics())
     return Look(time.monotonic(), status, peers, counts)
 
 
 def top(call: Call) -> int:
-    """Until q or Ctrl-C; one picture where nobody can press them, and with --json."""
+    """Refresh the display until q or Ctrl-C. Without a terminal, or with --json, print a single snapshot."""
     client, watched = call.client, NodeHistory()
     is_live = not call.output.is_json and sys.stdout.isatty() and os.environ.get("TERM", "dumb") != "dumb"
     if call.timeout_s is None:
         client.timeout_s = ANSWER_S
     if not is_live:
         watched.take(look(client))
-        time.sleep(1.0)  # rates need two looks
+        time.sleep(1.0)  # rates need two samples
         watched.take(look(client))
         return _show_once(call, watched)
     draw = _view()
@@ -87,7 +87,7 @@ def _watch(client: Client, watched: NodeHistory) -> None:
 
 
 def _is_over(keys: int | None, watched: NodeHistory) -> bool:
-    """Wait for a key, or for something new to show; true after q."""
+    """Wait for a key press or new data, and return True if the user quit."""
     end = time.monotonic() + EVERY_S
     while time.monotonic() < end and not watched.is_new.is_set():
         if keys is None:
@@ -101,7 +101,7 @@ def _is_over(keys: int | None, watched: NodeHistory) -> bool:
 
 @contextlib.contextmanager
 def _keys() -> Iterator[int | None]:
-    """Standard input, key by key; None where it is no terminal."""
+    """Yield the descriptor of standard input in cbreak mode, or None if it is not a terminal."""
     if sys.stdin is None or not sys.stdin.isatty():
         yield None
         return

@@ -1,4 +1,4 @@
-"""What `top` remembers of a node: its last answers, and what went on between them."""
+"""Holds the state of `top`: a node's latest responses, and the rates between samples."""
 
 from __future__ import annotations
 
@@ -14,41 +14,41 @@ if TYPE_CHECKING:
     from p2pfs.client.reports import Status
 
 KEPT = 150
-"""Looks that are remembered: five minutes."""
+"""Number of samples kept: five minutes."""
 USERS = ("local", "client")
-"""The doors of those who are no members."""
+"""Values of the `door` metric label for callers that are not members."""
 WATCHING = {"HELLO", "STATUS", "PEERS", "METRICS", "FACTS"}
-"""What this verb and other monitoring ask themselves."""
+"""Requests made by `top` and other monitoring, which are not counted as traffic."""
 _SAMPLE = re.compile(r'^(p2pfs_\w+?)(?:\{(.*)\})? (\S+)$', re.MULTILINE)
 
 
 class Counts(NamedTuple):
-    """What a node counts since its start."""
+    """A node's cumulative counters since it started."""
 
     received_bytes: float = 0.0
-    """From users."""
+    """Bytes received from users."""
     sent_bytes: float = 0.0
     requests: float = 0.0
     seconds: float = 0.0
-    """That these requests took."""
+    """Total duration of these requests."""
     repaired_bytes: float = 0.0
     scrubbed_bytes: float = 0.0
 
 
 class Rates(NamedTuple):
-    """What went on between two looks, by the second."""
+    """Per-second rates between two samples."""
 
     received: float
     sent: float
     requests: float
     answer_s: float
-    """What a request took; 0 when there was none."""
+    """Mean request duration, or 0 if there were no requests."""
     repaired: float
     scrubbed: float
 
 
 class Look(NamedTuple):
-    """What one node said at one time."""
+    """One sample of a node's state."""
 
     at: float
     status: Status
@@ -57,23 +57,23 @@ class Look(NamedTuple):
 
 
 class NodeHistory:
-    """The last looks, and what they come to. Filled by a thread while another one draws."""
+    """The latest sample and the recent rates. One thread updates it while another draws."""
 
     def __init__(self) -> None:
         self.last: Look | None = None
         self.rates: collections.deque[Rates] = collections.deque(maxlen=KEPT)
         self.scrubbed_shards_s: float | None = None
-        """How many a second, while a scrub that was asked for is under way."""
+        """Shards scrubbed per second, while a manually started scrub is running."""
         self.error = ""
-        """Why there was no answer last time."""
+        """The error of the last poll, or empty if it succeeded."""
         self.is_new = threading.Event()
 
     def take(self, look: Look) -> None:
-        """One more."""
+        """Record a sample and compute the rates since the previous one."""
         before, self.last, self.error = self.last, look, ""
         if before is not None and before.status.id == look.status.id:
             seconds = max(0.001, look.at - before.at)
-            # A node that began anew counts from 0.
+            # A restarted node counts from 0 again.
             grown = Counts(*(max(0.0, now - then) for now, then in zip(look.counts, before.counts, strict=True)))
             self.rates.append(Rates(
                 grown.received_bytes / seconds, grown.sent_bytes / seconds, grown.requests / seconds,
@@ -84,7 +84,7 @@ class NodeHistory:
         self.is_new.set()
 
     def fail(self, error: errors.P2pfsError) -> None:
-        """There was no answer."""
+        """Record a failed poll."""
         self.error = str(error)
         self.is_new.set()
 
@@ -98,7 +98,7 @@ def _pace(before: Look, now: Look, seconds: float, usual: float | None) -> float
 
 
 def counts_of(text: str) -> Counts:
-    """The figures that matter here out of METRICS. An older node has some of them only."""
+    """Extract the counters from a METRICS response. An older node has only some of them."""
     found: dict[str, float] = collections.defaultdict(float)
     for name, labels, value in _SAMPLE.findall(text):
         if labels:

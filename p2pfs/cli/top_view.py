@@ -1,4 +1,4 @@
-"""What `top` draws. The only module that imports rich: it takes longer to load than other verbs take to run."""
+"""Renders the `top` screen. It is kept apart because importing rich takes longer than other commands take to run."""
 
 from __future__ import annotations
 
@@ -27,26 +27,26 @@ BARS = " ▁▂▃▄▅▆▇█"
 ROOM_BAR = 10
 MAX_REASONS = 4
 OTHER_LINES = 13
-"""Of the screen, beside nodes and reasons."""
+"""Screen lines used by everything other than nodes and reasons."""
 
 
 class View:
-    """Pictures of what was watched."""
+    """Renders a `NodeHistory`."""
 
     @staticmethod
     def screen() -> Live:
-        """The whole terminal, until the `with` block ends."""
+        """Return a context manager that takes over the whole terminal."""
         return Live(console=Console(), screen=True, auto_refresh=False)
 
     @staticmethod
     def print(watched: NodeHistory, address: str) -> None:
-        """One picture on standard output."""
+        """Print one frame to standard output."""
         console = Console(height=10_000)
         console.print(View.picture(watched, address, console))
 
     @staticmethod
     def picture(watched: NodeHistory, address: str, console: Console | None = None) -> RenderableType:
-        """All there is to see now, for this width and height."""
+        """Build the current frame for the console's width and height."""
         console = console or Console()
         if watched.last is None:
             return _line(watched.error or f"asking {address} ...", "red" if watched.error else "")
@@ -81,7 +81,7 @@ def _verdict(watched: NodeHistory, status: Status, peers: Sequence[Peer]) -> Ite
 
 
 def _nodes(peers: Sequence[Peer], most: int, width: int) -> Table:
-    """Who is not well comes first, should there be too many."""
+    """Build the table of nodes. If not all fit, the unhealthy ones come first."""
     table = Table(box=None, pad_edge=False, header_style="dim", padding=(0, 2, 0, 0))
     columns: list[tuple[str, int, Callable[[Peer], Text]]] = [
         ("NODE", 0, lambda peer: _line(f"{peer.name}{'*' if peer.self else ''}")),
@@ -139,7 +139,7 @@ def _work(watched: NodeHistory, status: Status) -> Iterator[Text]:
 
 
 def _traffic(rates: Sequence[Rates], width: int) -> Iterator[Text]:
-    """What users move and wait for at this node: now, and over the last minutes."""
+    """Yield this node's user traffic and latency: the current values, and graphs of the last few minutes."""
     rows: tuple[tuple[str, Callable[[Rates], float], Callable[[float], str]], ...] = (
         ("in", lambda it: it.received, lambda value: f"{size(int(value))}/s"),
         ("out", lambda it: it.sent, lambda value: f"{size(int(value))}/s"),
@@ -154,7 +154,7 @@ def _traffic(rates: Sequence[Rates], width: int) -> Iterator[Text]:
 
 
 def bars(values: Sequence[float], width: int) -> str:
-    """A character for each value, the highest as high as a line; for several together where they are many."""
+    """Return a sparkline scaled to the highest value. If there are too many values, each bar shows several."""
     if not values or not width:
         return ""
     step = -(-len(values) // width)

@@ -1,4 +1,4 @@
-"""The words of the command line, once: it is parsed by them; help, completion and man pages are made of them."""
+"""Holds the usage text, the single source for argument parsing, help, completion and man pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Why words cannot be parsed, and what can: docopt itself only says that they cannot."""
+"""Explains why a command line is invalid and suggests a fix, since docopt only reports that parsing failed."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ OTHER_WORDS = {
     "init": "p2pfs-node init", "join": "p2pfs-node join", "serve": "p2pfs-node -c FILE", "start": "p2pfs-node -c FILE",
     "daemon": "p2pfs-node -c FILE",
 }
-"""What other programs call our verbs. By its letters `remove` would be next to `restore`."""
+"""Other programs' names for our commands. Matching by spelling alone would suggest `restore` for `remove`."""
 
 
 def explain(argv: list[str], verbs: list[str]) -> str:
-    """What to tell about a command line that docopt refused."""
+    """Return the error message for a command line that docopt rejected."""
     known = re.findall(r"--[a-z][a-z0-9-]*", USAGE)
     for word in argv:
         name = word.partition("=")[0]
@@ -46,7 +46,7 @@ def explain(argv: list[str], verbs: list[str]) -> str:
 
 
 def no_verb(word: str, verbs: list[str]) -> str:
-    """That there is no such verb, and which one was meant."""
+    """Return the error message for an unknown command, with a suggestion if there is one."""
     if meant := OTHER_WORDS.get(word):
         return f"{word!r} is no verb, did you mean {meant}? See {PROGRAM} --help"
     from p2pfs.crypt import without_key
@@ -56,12 +56,12 @@ def no_verb(word: str, verbs: list[str]) -> str:
 
 
 def synopsis(verb: str) -> str:
-    """The usage of one verb in a line; the first where it has several."""
+    """Return a command's first usage pattern on one line."""
     return " ".join([PROGRAM, *usages_of(verb)[0].split()])
 
 
 def unknown_letter(argv: list[str]) -> str:
-    """What is wrong with a word like -photos, which docopt takes for options with -h among them; empty: nothing."""
+    """Return an error message for a word like -photos, which docopt reads as options including -h; otherwise ""."""
     for word in argv[:argv.index("--")] if "--" in argv else argv:
         if found := re.match(r"-[hq]*([^-hqo])", word):
             return f"unknown option -{found[1]}; a name that begins with - goes after --; see {PROGRAM} --help"

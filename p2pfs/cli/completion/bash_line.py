@@ -1,6 +1,6 @@
-"""A command line as bash has it while it is typed: its words without quotes, and what completes the last one, quoted.
+"""Splits a partly typed bash command line into unquoted words, and quotes the completion of the last word.
 
-bash itself gives a completion the raw text, and takes raw text back; zsh and fish do all this themselves.
+bash passes raw text to a completion function and expects raw text back; zsh and fish handle quoting themselves.
 """
 
 from __future__ import annotations
@@ -9,22 +9,22 @@ import re
 from typing import NamedTuple
 
 _SPECIAL = {"": r"""[\s\\'"`$&|;<>()\[\]{}*?~#!]""", '"': r'[\\"`$]'}
-"""What needs a backslash, by the quote that is open."""
+"""The characters that need a backslash, keyed by the open quote."""
 
 
 class Typed(NamedTuple):
-    """A line up to the cursor."""
+    """A parsed command line, up to the cursor."""
 
     before: list[str]
-    """The words after the command, without their quotes; > and < stand alone."""
+    """The unquoted words after the program name. > and < are separate words."""
     current: str
     """The word that is being typed."""
     quote: str
-    """The quote that is open there, or nothing."""
+    """The quote that is open at the cursor, or an empty string."""
 
 
 def parse(line: str) -> Typed:
-    """Take a line apart as bash would, without replacing anything."""
+    """Split a line into words as bash would, but without expansions."""
     words, word, quote = [], "", ""
     is_word = False
     chars = iter(line)
@@ -47,12 +47,12 @@ def parse(line: str) -> Typed:
 
 
 def completion(line: str, replaced: str, word: str) -> str:
-    """The raw text that bash has to put in the place of `replaced`, the end of the line, to make this word of it."""
+    """Return the raw text that must replace `replaced`, the end of the line, to complete it to `word`."""
     kept = parse(line.removesuffix(replaced))
     rest = word.removeprefix(kept.current)
     if kept.quote == "'":
         raw = rest.replace("'", r"'\''")
     else:
         raw = re.sub(_SPECIAL[kept.quote], lambda found: "\\" + found[0], rest)
-    # bash closes the quote, unless it takes the last character for that.
+    # bash closes the quote itself, unless it mistakes the last character for the closing quote.
     return raw + kept.quote if kept.quote and raw.endswith(kept.quote) else raw

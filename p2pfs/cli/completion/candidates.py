@@ -1,4 +1,4 @@
-"""What may stand at a place of a command line: for completion. The shells' side of it is `completion`."""
+"""Computes the completion candidates for a position in a command line. The shell scripts are in `scripts.py`."""
 
 from __future__ import annotations
 
@@ -13,30 +13,30 @@ VALUES = {
     "--hash": ("sha2-256", "blake3"), "--role": ("read", "store", "admin"), "--sort": ("name", "size", "date"),
     "SHELL": ("bash", "zsh", "fish"), "VERB": tuple(grammar.verbs()),
 }
-"""Where there is a fixed list."""
+"""Options and placeholders that have a fixed list of values."""
 NAMES = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET"} | {
     word: word for word in ("REF", "NODE", "BUCKET", "ACCESS_KEY", "REMOVED")
 }
-"""What only the node, or client.ini, can tell, by what `Ask` calls it."""
+"""Options and placeholders whose values come from the node or client.ini, mapped to the kind passed to `Ask`."""
 LOCAL = {
     "--output", "--key-file", "--passphrase-file", "--exclude-from", "--tls-dir", "--node", "PATH", "FILE", "TARGET",
     "BACKUP",
 }
 
 Ask = Callable[[str, str], Iterable[str]]
-"""The names of a kind that begin so."""
+"""Returns the names of a given kind that have a given prefix."""
 
 
 class Candidates(NamedTuple):
-    """The words that may stand there. What ends in / or = goes on without a space."""
+    """The possible completions. No space is appended to one that ends in / or =."""
 
     words: list[str]
     are_files: bool = False
-    """Any local file may, too: the shell knows them."""
+    """Whether local file names are candidates too. The shell supplies them."""
 
 
 def find(before: list[str], current: str, ask: Ask) -> Candidates:
-    """What the current word may become, after those before it."""
+    """Return the completions of the current word, given the words before it."""
     given, option = _positional(before)
     if option:
         return _value(option, current, ask)
@@ -52,19 +52,19 @@ def find(before: list[str], current: str, ask: Ask) -> Candidates:
         return _beginning(current, _options(given[:1]))
     places = {line[min(len(given), len(line) - 1)].strip("[].") for line in lines}
     if given[:1] == ["restore"] or "--removed" in before:
-        places = {"REMOVED"}  # names that no other verb finds
+        places = {"REMOVED"}  # names that no other command accepts
     found = Candidates([])
     for place in sorted(places):
         more = _value(place, current, ask) if place.isupper() else _beginning(current, [place])
         found = Candidates(found.words + more.words, found.are_files or more.are_files)
     if not is_literal and any(word.startswith("-") for word in found.words):
-        # They would be taken for options: after `--` they are offered.
+        # These would be parsed as options, so offer them only after `--`.
         found = found._replace(words=[*(word for word in found.words if not word.startswith("-")), "--"])
     return found
 
 
 def _positional(before: list[str]) -> tuple[list[str], str]:
-    """The words that are no options, and the option whose value comes next."""
+    """Return the positional words, and the option whose value comes next, if any."""
     takes = {name for text in grammar.all_options() for name in grammar.names(text) if _takes_value(text)}
     given: list[str] = []
     words = iter(before)
@@ -80,7 +80,7 @@ def _positional(before: list[str]) -> tuple[list[str], str]:
 
 
 def _lines() -> list[list[str]]:
-    """Of each usage line the words that are no options: `s3 key rm ACCESS_KEY`, `store PATH...`."""
+    """Return each usage line's words without options, such as `s3 key rm ACCESS_KEY` or `store PATH...`."""
     option = re.compile(r"\[-[^]]*\](\.\.\.)?|--\S+|\[options\]")
     return [option.sub("", line).split() for line in grammar.usages() if line.strip() not in grammar.ENDS]
 
@@ -102,7 +102,7 @@ def _takes_value(option: str) -> bool:
 
 
 def _value(place: str, current: str, ask: Ask) -> Candidates:
-    """What may stand for an option's value, or a word in capitals."""
+    """Return the candidates for an option's value or an uppercase placeholder."""
     if place in VALUES:
         return _beginning(current, VALUES[place])
     if place in NAMES:

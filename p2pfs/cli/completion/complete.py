@@ -1,6 +1,7 @@
-"""What the scripts of `completion` call at each Tab: `p2pfs-cli __complete bash LINE REPLACED`, or `words WORD...`.
+"""Implements the hidden command that the completion scripts run on every Tab.
 
-The first line that it prints is what the shell is to add: `files`, or `names`; then come candidates, one a line.
+It is called as `p2pfs-cli __complete bash LINE REPLACED` or `p2pfs-cli __complete words WORD...`. The first output line
+is `files` if the shell should add local files, otherwise `names`. The candidates follow, one per line.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def main(how: str, *words: str) -> int:
-    """Print what may stand there."""
+    """Print the completion candidates."""
     if how == "bash":
         line, replaced = words
         typed = bash_line.parse(line)
@@ -49,7 +50,7 @@ def _find(before: list[str], current: str) -> candidates.Candidates:
 
 
 def _client(before: list[str], kind: str) -> NamesApi:
-    """Of the node that the line names, if it does. What most are asked is loaded in half the time of all."""
+    """Return a client for the node on the command line. Most kinds need only `NamesApi`, which loads twice as fast."""
     import os
 
     from p2pfs.cli.completion.remote_names import ASK_S, OF_OPERATORS

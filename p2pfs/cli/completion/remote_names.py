@@ -1,4 +1,4 @@
-"""Names that the node knows, for completion: soon, or not at all. Nothing is printed, and nobody is asked."""
+"""Fetches names from the node for completion, quickly or not at all. It never prints or prompts."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from p2pfs.client.api.names import NamesApi
 
 ASK_S = 0.5
-"""A node that takes longer is not waited for."""
+"""Timeout for the node's response."""
 MOST = 1001
-"""Nobody reads more."""
+"""Maximum number of candidates; nobody reads more."""
 BUCKETS = "s3://"
 OF_OPERATORS = ("NODE", "ACCESS_KEY")
-"""Kinds that need a whole `Client`."""
+"""Kinds that need the full `Client`."""
 
 
 def names(client: NamesApi, kind: str, start: str) -> list[str]:
-    """What of this kind begins so: a word in capitals of the usage text."""
+    """Return the names with the prefix `start`. `kind` is an uppercase placeholder of the usage text."""
     ask: dict[str, Callable[[], Iterable[str]]] = {
         "REF": lambda: _refs(client, start),
         "NAME": lambda: client.complete(start),
@@ -37,7 +37,7 @@ def names(client: NamesApi, kind: str, start: str) -> list[str]:
 
 
 def _some(ask: Callable[[], Iterable[str]], start: str) -> list[str]:
-    """What came in time, each name once."""
+    """Return the distinct matching names that arrived before any error or timeout."""
     found: dict[str, None] = {}
     with contextlib.suppress(errors.P2pfsError, OSError):
         for name in itertools.islice((name for name in ask() if name.startswith(start) and _can_be_typed(name)), MOST):
@@ -46,12 +46,12 @@ def _some(ask: Callable[[], Iterable[str]], start: str) -> list[str]:
 
 
 def _can_be_typed(name: str) -> bool:
-    """A shell prints candidates as they are: what a terminal would obey is none."""
+    """Reject names with control characters, because shells print candidates unescaped."""
     return bool(name) and name.replace("\u3000", " ").replace("\u00a0", " ").isprintable()
 
 
 def _refs(client: NamesApi, start: str) -> Iterator[str]:
-    """Pins, what is inside of them, and objects of buckets. A directory that is alone comes with / as well."""
+    """Yield pins, paths inside them, and objects. A sole match that is a directory is also offered with a slash."""
     if start.startswith(BUCKETS):
         yield from _objects(client, start)
         return
@@ -70,7 +70,7 @@ def _refs(client: NamesApi, start: str) -> Iterator[str]:
 
 
 def _objects(client: NamesApi, start: str) -> Iterator[str]:
-    """Buckets, or keys up to their next slash."""
+    """Yield bucket names, or object keys up to their next slash."""
     bucket, slash, _ = start.removeprefix(BUCKETS).partition("/")
     if not slash:
         yield from (f"{BUCKETS}{bucket.name}/" for bucket in client.buckets())

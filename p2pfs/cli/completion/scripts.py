@@ -1,4 +1,4 @@
-"""`p2pfs-cli completion SHELL`: the shells' side of completion. What may stand where `completing` finds out."""
+"""Holds the shell scripts that `p2pfs-cli completion SHELL` prints. They get their candidates from `complete.py`."""
 
 from __future__ import annotations
 
@@ -94,13 +94,13 @@ NODE_FLAGS = "--config= --listen= --data= --check-config --print-config --new-se
 
 
 def completion(call: Call) -> int:
-    """The script for one shell."""
+    """Print the completion script for one shell."""
     print(script(call.options["SHELL"]), end="")
     return 0
 
 
 def script(shell: str) -> str:
-    """What a shell reads once. Raises UsageError for one that is not known."""
+    """Return the script that a shell sources once. Raises UsageError for an unsupported shell."""
     from p2pfs.config import ROWS
 
     if shell not in SCRIPTS:
