@@ -1,1 +1,1 @@
-"""The catalog on every node: pins, how they spread and are compared, and what a REF means."""
+"""Replicates metadata between nodes: the pin catalog by anti-entropy, and the S3 ledger by Raft."""

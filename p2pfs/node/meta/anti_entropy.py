@@ -1,7 +1,8 @@
-"""Catalogs are compared with those of other members, a random one from time to time: what was missed comes, and goes.
+"""Anti-entropy for the pin catalog: periodically exchanges missed records with a random member.
 
-Digests of 256 buckets are compared first, then those of the records in the buckets that differ (docs/CATALOG.md).
-Sets that reconcile themselves (IBLT, minisketch) would send least, for a C library or a page of mathematics.
+The digests of 256 partitions (`buckets` in the code and on the wire) are compared first, then the record digests of the
+partitions that differ (docs/CATALOG.md). Set reconciliation (IBLT, minisketch) would send less, but needs a C library
+or considerable mathematics.
 """
 
 from __future__ import annotations
@@ -28,29 +29,29 @@ from p2pfs.store.meta.catalog_dump import write_snapshot
 log = logging.getLogger(__name__)
 
 COMPARE_S = 60.0
-"""One comparison, of a bucket after the other; what a new member lacks goes in several."""
+"""Time limit of one sync over all partitions. A new member may need several syncs to catch up."""
 CATCH_UP_S = 2.0
-"""So long a name that nobody here knows waits for what the others know."""
+"""How long the lookup of an unknown name waits for a sync with the other members."""
 MEET_S = 0.02
-"""How often a new node looks whether it has met somebody."""
+"""How often a new node checks whether it has reached another member."""
 HAND_OVER_S = 5.0
-"""What a node that is stopped while it drains may spend on asking who knows its pins."""
+"""How long a draining node may spend at shutdown on checking that other members have its pins."""
 BUCKET_BYTES = 32 * 1024 * 1024
-"""Of one answer to BUCKET: some hundred thousand records, where a catalog of two million has eight thousand."""
+"""Size limit of a BUCKET response: a few 100,000 records, while a catalog of two million has 8,000 per partition."""
 LEFT_OUT_MOST = 10_000
-"""A comparison ends after so many records that found no room: they would only come again with the next one."""
+"""A sync aborts after the full catalog has rejected this many records: the next sync would only send them again."""
 ALL_PAST = 2**63
-"""No tombstone is newer: whoever has no room for one has no pin either that it would remove."""
+"""A cutoff later than every tombstone. A catalog with no space for a tombstone does not have its pin either."""
 SILENT = "it did not answer in time"
 AHEAD = "it has records from over a day in the future; check the clocks of both nodes"
 _DIGEST = re.compile(rb"[0-9a-f]{32}")
 
 
 class AntiEntropy:
-    """Makes this node's catalog and those of the others equal, and knows since when each of them is."""
+    """Syncs this node's catalog with those of the other members, and records when each was last in sync."""
 
     def __init__(self, pinning: ReplicatedCatalog, cluster: Cluster, folder: Path, sync_interval_s: float) -> None:
-        """`folder`: for the pins that are given up."""
+        """Pins that a sync drops are saved to a file in `folder`."""
         self.pinning = pinning
         self._catalog = pinning.catalog
         self._cluster = cluster
@@ -65,11 +66,11 @@ class AntiEntropy:
         pinning.on_begin_anew = self._begin_anew
 
     def start(self) -> None:
-        """Begin to compare with others."""
+        """Start the periodic sync."""
         self._group.loop("sync", self._sync)
 
     def stop(self) -> None:
-        """End."""
+        """Stop all running syncs."""
         self._group.close()
 
     def _begin_anew(self) -> None:
@@ -78,7 +79,7 @@ class AntiEntropy:
             self.sync_soon(peer.member.id)
 
     def sync_soon(self, id: str) -> None:
-        """A member came (back): compare with it at once."""
+        """Schedule an immediate sync with a member that has joined or come back."""
         self._soon.add(id)
         self._wake.set()
 
@@ -96,9 +97,9 @@ class AntiEntropy:
         return 0.0
 
     def catch_up(self) -> None:
-        """Take what members know that answer soon: for who asks for something of which this node has not heard.
+        """Sync with the members that respond quickly, because a request names something that this node does not know.
 
-        Raises Unready as long as a new node has met nobody.
+        Raises Unready if this is a new node that has not reached any other member.
         """
         end = time.monotonic() + CATCH_UP_S
         while self._cluster.knows_nobody:
@@ -108,7 +109,7 @@ class AntiEntropy:
         self._questions.ask(None, 2 * CATCH_UP_S)
 
     def _catch_up(self, questions: list[None]) -> list[None]:
-        """One comparison with each member answers all who came before it began."""
+        """Sync once with each member, on behalf of all callers that arrived before the sync began."""
         busy = self._catching_up = {id: it for id, it in self._catching_up.items() if not it.dead}
         asked = {
             peer.member.id: self._group.spawn(f"catch-up-{peer.member.name}", self._try_compare, peer)
@@ -119,9 +120,9 @@ class AntiEntropy:
         return questions
 
     def compare_all(self, past_ms: int = 0) -> dict[str, str]:
-        """Compare with every member now; names of those with whom that failed, and why: who is away is among them.
+        """Sync with every member now. Returns the reason for each failure by member name, including absent members.
 
-        Takes a little more than COMPARE_S at most. `past_ms`: as for `compare`.
+        Takes at most slightly longer than COMPARE_S. See `compare` for `past_ms`.
         """
         asked = {
             peer.member.id: self._group.spawn(f"compare-{peer.member.name}", self._try_compare, peer, past_ms)
@@ -142,9 +143,9 @@ class AntiEntropy:
         return missed
 
     def is_known_elsewhere(self, copies: int) -> bool:
-        """Do so many of the members that stay know every pin that is live here? They are given what they lack first.
+        """Return whether at least `copies` non-draining members have every live pin of this node, after a sync.
 
-        Takes HAND_OVER_S at most; what is not sent by then goes on.
+        Waits at most HAND_OVER_S. Unfinished syncs continue in the background.
         """
         asked = [
             self._group.spawn(f"hand-over-{peer.member.name}", self._is_known_to, peer)
@@ -171,7 +172,7 @@ class AntiEntropy:
         return True
 
     def _try_compare(self, peer: Peer, past_ms: int = 0) -> str:
-        """What went wrong; empty when nothing did."""
+        """Sync with a peer. Returns the error message, or an empty string on success."""
         try:
             self.compare(peer, past_ms)
         except errors.P2pfsError as error:
@@ -180,16 +181,16 @@ class AntiEntropy:
         return ""
 
     def compare(self, peer: Peer, past_ms: int = 0) -> None:
-        """Take over what a peer has and we lack, give it what it lacks; look at its clock. Raises P2pfsError.
+        """Exchange missing records with a peer, and read its clock. Raises P2pfsError.
 
-        Two that were apart for longer than tombstones live do not bring back what the other one removed. Where one
-        did not take a record of the other they are not equal: NoSpace or Refused, when all else is done. But where a
-        full catalog has no room for tombstones from before `past_ms`, of pins that it never had, that is all right.
+        Nodes that were apart for longer than the tombstone lifetime do not resurrect each other's removed pins. If
+        either side rejects a record, the sync runs to the end and then raises NoSpace or Refused. It is not an error if
+        a full catalog rejects tombstones older than `past_ms` for pins that it never had.
         """
         end, begin_ms, id = time.monotonic() + COMPARE_S, self.pinning.now_ms(), peer.member.id
         quarantined = self._catalog.quarantined
         peer.read_clock()
-        told = self._ask_seen(peer)  # before all else: what it has seen by now, its catalog says below
+        told = self._ask_seen(peer)  # first, so that the digests below cover everything the peer has seen
         theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS")))
         ours = self.pinning.run(self._catalog.digests)
         our_sight, their_sight = self.levels.sights(id, told)
@@ -215,13 +216,13 @@ class AntiEntropy:
             ]
             wrong = self._send(peer, wanted, past_ms) or wrong
             given_up += left_here
-            is_level = is_level and not left_there  # they will give them up when they compare with us
+            is_level = is_level and not left_there  # the peer drops those when it syncs with us
         if given_up:
             self._give_up(peer.member.name, given_up)
         if wrong:
             raise wrong
         if is_level:
-            # By the clock that is behind: what either of them writes from now on is younger.
+            # Use the clock that is behind, so that every later write on either node is newer than this time.
             self.levels.note(id, begin_ms + min(0, round(peer.clock_ahead_s * 1000)), told, quarantined)
 
     @staticmethod
@@ -229,7 +230,7 @@ class AntiEntropy:
         return parse_seen(peer.call("catalog", lambda connection: connection.request("PIN", body=wire.dump_json([]))))
 
     def _differences(self, peer: Peer, number: int, end: float) -> tuple[list[Pin], list[Pin]]:
-        """The records of a bucket that only this node has, and those that only the peer has. Until `end` at most."""
+        """Return a partition's records that only this node has, and those only the peer has. Times out at `end`."""
         ours = b"".join(self.pinning.run(self._catalog.bucket_digests, number))
         there: list[Pin] = []
 
@@ -243,13 +244,13 @@ class AntiEntropy:
                 there.extend(self.pinning.read(part))
             return answer.result
 
-        # Each part may come in its time, and there be no last one.
+        # Without an overall deadline, a peer could send timely parts forever.
         with green.deadline(max(0.0, end - time.monotonic()), f"levelling bucket {number} of {pins.BUCKETS}"):
             alone = pins.split_digests(peer.call("catalog", use))
         return self.pinning.run(self._catalog.pick, number, alone), there
 
     def _take_in(self, records: list[Pin], id: str, past_ms: int) -> errors.P2pfsError | None:
-        """Merge a member's records; what is wrong when not all were taken."""
+        """Merge a member's records. Returns the error if some were rejected."""
         is_ahead = any(map(self.pinning.is_refused, records))
         self.pinning.take_in(records, id)
         if self.pinning.without_room(records, past_ms):
@@ -258,7 +259,7 @@ class AntiEntropy:
 
     @staticmethod
     def _send(peer: Peer, records: list[Pin], past_ms: int) -> errors.P2pfsError | None:
-        """Have a member merge records; what is wrong when it did not take all."""
+        """Send records to a member. Returns the error if it rejected some."""
         wrong = None
         past = [pin for pin in records if pins.is_past(pin, past_ms)]
         needed = [pin for pin in records if not pins.is_past(pin, past_ms)]
@@ -270,27 +271,27 @@ class AntiEntropy:
                 wrong = wrong if some is past and isinstance(lack, errors.NoSpace) else lack or wrong
         return wrong
 
-    # --- tombstones that are gone --------------------------------------------------------------------
+    # --- purged tombstones ---------------------------------------------------------------------------
 
     def _give_up(self, name: str, records: list[Pin]) -> None:
-        """Remove what was removed elsewhere while we were away; into a file first, for the operator."""
+        """Remove pins that were removed elsewhere while this node was down, saving them to a file for the operator."""
         path = self._folder / f"catalog-dropped-{self.pinning.now_ms()}.jsonl"
         self.pinning.run(write_snapshot, path, records, len(records))
         log.warning(
             "%d pins were removed while this node was away, longer ago than tombstones live: %s lacks them, so they "
             "are removed here too; they are written to %s", len(records), name, path,
         )
-        # The smallest later stamp: whoever wrote the pin again meanwhile holds the newer record.
+        # Use the smallest later stamp, so that a pin that was written again in the meantime wins.
         ours = self._cluster.id
         self.pinning.merge([
             pin._replace(removed=True, stamp=pin.stamp + 1, origin=ours, expires=None) for pin in records
         ])
 
     def purge(self, life_s: float) -> int:
-        """Let go of tombstones older than `life_s` seconds; how many went.
+        """Purge tombstones older than `life_s` seconds, and return their number.
 
-        None go while a member is away or catalogs cannot be compared with all: somebody may not know yet what they say.
-        Nor do any without a confirmed time.
+        Nothing is purged while a member is absent or a sync fails, because that member may have missed the removal.
+        Nothing is purged without a confirmed time either.
         """
         until_ms = pins.horizon_ms(self.pinning.clock.confirmed_ms() or 0, life_s)
         oldest = self.pinning.run(self._catalog.oldest_removed)
@@ -305,7 +306,7 @@ class AntiEntropy:
 
 
 def parse_digests(body: bytes) -> Digests:
-    """256 lines of 32 hex digits, and one of milliseconds in decimal. Raises ProtocolError."""
+    """Parse a DIGESTS response: 256 lines of 32 hex digits, then decimal milliseconds. Raises ProtocolError."""
     *lines, purged = body.split(b"\n")
     if len(lines) != pins.BUCKETS or not all(map(_DIGEST.fullmatch, lines)):
         raise errors.ProtocolError("an answer to DIGESTS has 256 lines of 32 hex digits and one of milliseconds")
@@ -315,5 +316,5 @@ def parse_digests(body: bytes) -> Digests:
 
 
 def format_digests(digests: Digests) -> bytes:
-    """The answer to DIGESTS."""
+    """Encode the response to DIGESTS."""
     return b"\n".join([*(b"%032x" % digest for digest in digests.buckets), b"%d" % digests.purged_ms])

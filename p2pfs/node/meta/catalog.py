@@ -1,4 +1,4 @@
-"""The catalog on every node: pins are made here and pushed to everybody; `levelling.py` gets what was missed."""
+"""Writes pins to the local catalog and pushes them to all members. `anti_entropy.py` repairs missed pushes."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ T = TypeVar("T")
 PUSH_S = 10.0
 STRAGGLER_S = 1.0
 BATCH = 250
-"""Records of one PIN message: of 3.7 KiB at most each (a name of 1024 bytes, escaped in JSON), it stays under 1 MiB."""
+"""Records per PIN message. At up to 3.7 KiB each (a 1024-byte name, JSON-escaped), a message stays under 1 MiB."""
 ATTEMPTS = 3
-"""How often a pin is sent, each time with a later stamp since it was removed elsewhere; then that has its way."""
+"""Attempts to publish a pin, each with a later stamp than a conflicting remote tombstone. Then the tombstone wins."""
 FULL_LOG_S = 60.0
 SLICE = 100
-"""Records of others that are read, or merged, before somebody else has a turn: some milliseconds."""
+"""Remote records to parse or merge before yielding to other work. A slice takes a few milliseconds."""
 EXPIRE_S = 1.0
-"""How late a pin may be removed that expires."""
+"""Maximum delay in removing an expired pin."""
 JOURNAL_S = 5.0
-"""How often to look whether the journal wants to be written anew."""
+"""How often to check whether the journal needs compaction."""
 JOURNAL_RETRY_S = 60.0
 CHECK_S = 3600.0
 """How often the catalog and its journal are verified."""
 
 
 def not_taken(answer: bytes) -> errors.P2pfsError | None:
-    """By a member's answer to PIN: why it did not take all records. Raises ProtocolError."""
+    """Return the error if a PIN response says that the member rejected some records. Raises ProtocolError."""
     told = wire.parse_json(answer, dict)
     if told.get("refused"):
         return errors.Refused("it takes no stamp so far in the future; check the clocks of both nodes")
@@ -53,7 +53,7 @@ def not_taken(answer: bytes) -> errors.P2pfsError | None:
 
 
 def outranked_by(answer: bytes) -> int:
-    """By a member's answer to PIN: the stamp of a tombstone there that outranks a record; 0: none.
+    """Return the stamp of the remote tombstone that supersedes a sent record, from a PIN response; 0 if none does.
 
     Raises ProtocolError.
     """
@@ -64,7 +64,7 @@ def outranked_by(answer: bytes) -> int:
 
 
 def _wait(pushes: list[green.Greenlet], seconds: float, is_enough: Callable[[], bool] = lambda: False) -> None:
-    """Until all have ended, or enough of them, or that long."""
+    """Wait until all pushes have finished, `is_enough` returns true, or `seconds` have passed."""
     end = time.monotonic() + seconds
     while (left_s := end - time.monotonic()) > 0 and not is_enough() and not all(it.dead for it in pushes):
         green.wait([it for it in pushes if not it.dead], left_s, 1)
@@ -75,7 +75,7 @@ def _later(one_ms: int | None, other_ms: int | None) -> int | None:
 
 
 class ReplicatedCatalog:
-    """The catalog for greenlets (one native thread does all SQLite), and its clock."""
+    """The catalog and its hybrid clock, for use from greenlets. One native thread makes all SQLite calls."""
 
     def __init__(self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock) -> None:
         self.catalog = catalog
@@ -84,23 +84,23 @@ class ReplicatedCatalog:
         self._cluster = cluster
         self._thread = green.NativePool("catalog", 1)
         catalog.keep_journal(journal)
-        self._clock = hlc.HybridClock(0, catalog.newest_stamp())  # not from the wall clock, which is not confirmed yet
+        self._clock = hlc.HybridClock(0, catalog.newest_stamp())  # not the wall clock, which is not confirmed yet
         self._group = green.Group("catalog")
         self._full_logged = -math.inf
         self._turns: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
         self.on_change: Callable[[list[Pin]], None] | None = None
-        """Called on the hub with the records that a merge changed; must not block."""
+        """Called on the hub with the records that a merge changed. Must not block."""
         self.on_begin_anew: Callable[[], None] | None = None
-        """Called on the hub when the database was damaged: the records are those of the journal now. Must not block."""
+        """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
 
     def start(self) -> None:
-        """Begin to keep the journal short, to verify the catalog, and to remove what expires."""
+        """Start the workers for pin expiry, journal compaction and verification."""
         self._group.loop("expire", self.expire)
         self._group.loop("journal", self._tend_journal)
         self._group.loop("check", self._check_regularly, first_s=CHECK_S)
 
     def stop(self) -> None:
-        """End, and close the catalog. Raises NoSpace when its journal cannot be written; all is closed then, too."""
+        """Stop the workers and close the catalog. Raises NoSpace, after closing, if the journal cannot be written."""
         self._group.close()
         try:
             self._thread.run(self.catalog.close)
@@ -108,7 +108,7 @@ class ReplicatedCatalog:
             self._thread.close()
 
     def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Any call of the catalog, in its thread. If the database turns out to be damaged, it is begun anew first."""
+        """Run `job` in the catalog's thread. If the database is damaged, it is rebuilt and the job is retried."""
         before = self.catalog.quarantined
         try:
             return self._thread.run(self._run, job, args, kwargs)
@@ -131,16 +131,16 @@ class ReplicatedCatalog:
     # --- records -------------------------------------------------------------------------------------
 
     def stamp(self) -> int:
-        """A stamp that is newer than every record seen so far."""
+        """Return a stamp that is newer than every record seen so far."""
         return self._clock.tick(self.now_ms())
 
     def time_ms(self) -> int:
-        """When the life of a pin begins: now, or at a later stamp of a member, should our time be behind."""
+        """Return the start time of a pin's lifetime: now, or a member's later stamp if this node's time is behind."""
         now_ms = self.clock.stamp_ms()
         return max(now_ms, min(hlc.ms_of(self._clock.last), now_ms + hlc.MAX_FOLLOW_MS))
 
     def expire(self) -> float:
-        """Remove what is due. Each node does so by itself, so nobody has to hear of it: nor does who was away."""
+        """Remove expired pins. Every node does this on its own, so the removal needs no replication."""
         try:
             while (now_ms := self.clock.confirmed_ms()) and (changed := self.run(self.catalog.settle, now_ms)):
                 self._tell(changed)
@@ -150,7 +150,7 @@ class ReplicatedCatalog:
         return EXPIRE_S
 
     def merge(self, records: Iterable[Pin]) -> list[Pin]:
-        """Merge records, durably; those that changed something. One from too far in the future is left out."""
+        """Merge records durably, and return those that changed the catalog. Skips stamps too far in the future."""
         good = []
         for pin in records:
             try:
@@ -175,7 +175,7 @@ class ReplicatedCatalog:
             self.on_change(changed)
 
     def take_in(self, records: list[Pin], whose: str) -> int:
-        """As `merge`, of a member's records: in slices, and one message of a member at a time. How many changed."""
+        """Merge a member's records in slices, one message per member at a time. Returns the number of changes."""
         turn = self._turns.get(whose)
         if turn is None:
             turn = self._turns[whose] = green.Semaphore(1)
@@ -183,20 +183,20 @@ class ReplicatedCatalog:
             return sum(len(self.merge(records[at : at + SLICE])) for at in range(0, len(records), SLICE))
 
     def full_text(self) -> str:
-        """What is wrong when there is no room, and what to do."""
+        """Return the error message for a full catalog."""
         return f"the catalog is full with {self.catalog.max_records} records; see [storage] max_pins"
 
     def check_room(self) -> None:
-        """Before anything is stored for a new pin. Raises NoSpace when the catalog is full, or its disk fails."""
+        """Raise NoSpace if the catalog is full or its disk has failed. Call it before storing blocks for a new pin."""
         if fault := self._cluster.membership.me.fault:
             raise errors.NoSpace(f"the disk of this node takes nothing: {fault}; use another node until it is mended")
         if self.catalog.is_full:
             raise errors.NoSpace(self.full_text())
 
     def over(self, records: Iterable[Pin], lowers: bool = True) -> list[Pin]:
-        """The records, with stamps that outrank what is known under their keys: some may be ahead of our clock.
+        """Return the records with stamps that supersede the existing ones, which may be ahead of this node's clock.
 
-        Without `lowers` a pin goes on to want as many copies as it does, for as long. A SHA-256 that was known is kept.
+        Unless `lowers` is set, an existing pin's replica count and lifetime are not reduced. A known SHA-256 is kept.
         """
         records = list(records)
         return [
@@ -209,7 +209,7 @@ class ReplicatedCatalog:
         ]
 
     def _known(self, records: list[Pin]) -> list[Pin | None]:
-        """What is here under the keys of these."""
+        """Return the local record, or None, for the key of each record."""
         found: list[Pin | None] = []
         for at in range(0, len(records), SLICE):
             keys = [pin.key for pin in records[at : at + SLICE]]
@@ -217,19 +217,19 @@ class ReplicatedCatalog:
         return found
 
     def without_room(self, records: list[Pin], past_ms: int = 0) -> int:
-        """How many of these, which were to be merged, are not here: a full catalog took no new ones.
+        """After a merge, return how many of these records are missing because the catalog is full.
 
-        Tombstones that were let go of here, or are from before `past_ms`, are not missed.
+        Tombstones that were already purged here, or are older than `past_ms`, do not count.
         """
         taken = [pin for pin in records if not self.is_refused(pin)]
         missing = [pin for pin, found in zip(taken, self._known(taken), strict=True) if found is None]
-        if not missing:  # nearly always: no second job of the catalog's thread for it
+        if not missing:  # the common case: avoid a second job in the catalog's thread
             return 0
         past_ms = max(past_ms, self.run(self.catalog.digests).purged_ms)
         return sum(not pins.is_past(pin, past_ms) for pin in missing)
 
     def outranked(self, records: list[Pin]) -> int:
-        """The latest stamp of the tombstones here that outrank any of these which are live; 0: there are none."""
+        """Return the latest stamp among the local tombstones that supersede any of these live records; 0 if none do."""
         live = [pin for pin in records if not pin.removed]
         return max((
             known.stamp for pin, known in zip(live, self._known(live), strict=True)
@@ -237,33 +237,33 @@ class ReplicatedCatalog:
         ), default=0)
 
     def read(self, body: bytes) -> list[Pin]:
-        """The records of a message. Raises ProtocolError."""
+        """Parse the records of a message. Raises ProtocolError."""
         rows = wire.parse_json(body, list)
         records: list[Pin] = []
-        now_ms = self.clock.confirmed_ms() or 0  # without it nothing has expired
+        now_ms = self.clock.confirmed_ms() or 0  # nothing expires without a confirmed time
         for start in range(0, len(rows), SLICE):
             records += (Pin.from_wire(row).at(now_ms) for row in rows[start : start + SLICE])
             green.sleep(0)
         return records
 
     def is_refused(self, pin: Pin) -> bool:
-        """Its stamp is so far in the future that `merge` leaves it out."""
+        """Return whether the stamp is so far in the future that `merge` skips the record."""
         return hlc.ms_of(pin.stamp) - self.now_ms() > hlc.MAX_AHEAD_MS
 
     def publish(self, records: list[Pin], quorum: int | None = None, insists: bool = True) -> list[str]:
-        """Push to every member that answers, and merge here; ids of the nodes that have it durably, ours among them.
+        """Push records to every live member and merge them locally. Returns the ids of the nodes that stored them.
 
-        Those that drain are left out: what they hold goes with them. With a `quorum` it is merged here when so many
-        have it with this node, and the others get STRAGGLER_S more; they get it by comparison. When too few of the
-        others took it, it is not merged here: what fails is visible at most where it was taken. A pin that is outranked
-        by a tombstone of which this node had not heard, one of a clock ahead of ours, gets a later stamp if it
-        `insists`.
+        The result includes this node and excludes draining nodes, whose records leave with them. With a `quorum`, the
+        local merge happens once that many nodes, counting this one, have the records durably. The others get
+        STRAGGLER_S more, and otherwise catch up by anti-entropy. If the quorum is not reached there is no local merge,
+        so a failed write is visible only where it was accepted. With `insists`, a pin is sent again with a later stamp
+        if an unknown tombstone, written by a clock ahead of ours, supersedes it.
 
-        Raises Refused when this node's stamps are too far ahead of its clock for anybody to take them, NoSpace when
-        the catalog is full, ProtocolError for a record that nobody could read.
+        Raises Refused if the stamps are too far ahead of this node's clock to be accepted, NoSpace if the catalog is
+        full, and ProtocolError for a record that no node could parse.
         """
         for row in map(Pin.to_wire, records):
-            Pin.from_wire(row)  # once merged, a bad one would end every comparison with this node, for good
+            Pin.from_wire(row)  # once merged, an invalid record would break every future sync with this node
         if self.catalog.is_full and None in self._known(records):
             raise errors.NoSpace(self.full_text())
         for left in reversed(range(ATTEMPTS if insists else 1)):
@@ -276,9 +276,9 @@ class ReplicatedCatalog:
         return holders
 
     def _push(self, records: list[Pin], quorum: int | None, is_last: bool) -> tuple[list[str], int]:
-        """One attempt to `publish`; with the latest stamp of a tombstone that outranks one of the records somewhere.
+        """Make one attempt to `publish`. Returns the holders, and the latest stamp of any superseding tombstone.
 
-        Such a one ends it, but for the last.
+        Such a tombstone ends the attempt early, unless it is the last attempt.
         """
         holders: list[str] = []
         tombstones = [0]
@@ -290,7 +290,7 @@ class ReplicatedCatalog:
             try:
                 for body in bodies:
                     answer = peer.call("catalog", lambda it, body=body: it.request("PIN", body=body), PUSH_S)  # type: ignore[misc]
-                    # To the end: who has no room for one record may have removed another one.
+                    # Send all batches: a member with no space for one record may have a tombstone for another.
                     heard, wrong = max(heard, outranked_by(answer)), not_taken(answer) or wrong
                 if wrong is not None:
                     raise wrong
@@ -310,16 +310,16 @@ class ReplicatedCatalog:
         if len(holders) < others:
             return list(holders), max(tombstones)
         if len(self.merge(records)) < len(records):
-            tombstones.append(self.outranked(records))  # of one that came here meanwhile, by a comparison
+            tombstones.append(self.outranked(records))  # a sync may have brought a tombstone in the meantime
         if self.without_room(records):
             raise errors.NoSpace(self.full_text())
         _wait(pushes, PUSH_S if quorum is None else STRAGGLER_S)
         return ours + holders, max(tombstones)
 
-    # --- what takes long ------------------------------------------------------------------------------
+    # --- maintenance ---------------------------------------------------------------------------------
 
     def check(self) -> None:
-        """See that queries find every record. When they do not, the catalog is begun anew."""
+        """Verify that queries find every record, and rebuild the catalog if they do not."""
         self._take(self.catalog.check())
 
     def _check_regularly(self) -> float:
@@ -329,7 +329,7 @@ class ReplicatedCatalog:
     def _take(self, steps: Iterator[int]) -> None:
         begin = time.monotonic()
         while self.run(lambda: next(steps, 0)):
-            green.sleep(time.monotonic() - begin)  # pins that are made meanwhile, and others, get their turn
+            green.sleep(time.monotonic() - begin)  # leave time for new pins and other work
             begin = time.monotonic()
 
     def _tend_journal(self) -> float:

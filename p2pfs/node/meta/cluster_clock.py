@@ -1,4 +1,7 @@
-"""The cluster's time: reads the members' clocks, and keeps a checkpoint on disk. The rules are `core/meta/cluster_time.py`."""
+"""Maintains the cluster time: polls the members' clocks and saves a checkpoint to disk.
+
+The rules are in `core/meta/cluster_time.py`.
+"""
 
 from __future__ import annotations
 
@@ -20,21 +23,21 @@ TICK_S = 1.0
 MAX_TICK_S = 10.0
 """A longer step of the monotonic clock does not count as uptime: the process was frozen, or that clock is wrong."""
 POLL_S_PER_MEMBER = 3.0
-"""Between two rounds, so that a node sends as many requests a second in a cluster of any size."""
+"""Polling interval per member, so that a node's request rate does not depend on the cluster size."""
 RETRY_S_PER_MEMBER = 0.25
-"""The same while there is no confirmed time, or after the members changed."""
+"""Polling interval per member while the time is unconfirmed, or after a membership change."""
 SPACING_S = 0.005
-"""Between the requests of one round: each may need a TLS handshake."""
+"""Delay between the requests of one round, since each may need a TLS handshake."""
 ANSWER_S = PRECISION_MS / 1000
 SAVE_S = 1800.0
-"""Half of the jump that a lone node accepts, so that a crash and a reboot are none."""
+"""Checkpoint interval: half the jump that a single node accepts, so that a crash and reboot do not count as a jump."""
 
 
 class ClusterClock:
-    """One for each node. Only `refresh`, `require_ms` and `stop` block."""
+    """A node's view of the cluster time. Only `refresh`, `require_ms`, `object_stamp_ms` and `stop` block."""
 
     def __init__(self, cluster: Cluster, saved: Checkpoint | None, save: Callable[[Checkpoint], None]) -> None:
-        """`saved`: None for a new node. `save` may raise P2pfsError."""
+        """`saved` is None for a new node. `save` may raise P2pfsError."""
         self._cluster = cluster
         self._save = save
         self._time = ClusterTime(cluster.membership.me.name, saved or Checkpoint(_wall_ms()))
@@ -48,23 +51,23 @@ class ClusterClock:
         self._own_offset = 0
 
     def start(self) -> None:
-        """Begin to compare clocks."""
+        """Start polling clocks and saving checkpoints."""
         self._group.loop("poll", self._tick)
         self._group.loop("save", self._checkpoint)
 
     def stop(self) -> None:
-        """End, and save the checkpoint."""
+        """Stop polling, and save the checkpoint."""
         self._group.close()
         self._checkpoint()
 
     # --- the time ------------------------------------------------------------------------------------
 
     def confirmed_ms(self) -> int | None:
-        """The time for every decision that destroys data. None: there is none, and such decisions wait."""
+        """Return the time to use for decisions that destroy data, or None if it is unconfirmed and they must wait."""
         return self._time.confirmed_ms(self._uptime_ms(), _wall_ms())
 
     def require_ms(self) -> int:
-        """As `confirmed_ms`, for a request: the members are asked if need be. Raises Unready, with what to do."""
+        """Like `confirmed_ms`, but polls the members if necessary. Raises Unready, with advice, instead of None."""
         self.refresh()
         confirmed_ms = self.confirmed_ms()
         if confirmed_ms is None:
@@ -72,26 +75,26 @@ class ClusterClock:
         return confirmed_ms
 
     def stamp_ms(self) -> int:
-        """The time to write down where an age or a retention begins; without a confirmed one, the latest plausible."""
+        """Return the time to record as the start of an age or retention. If unconfirmed, the latest plausible time."""
         return self._time.stamp_ms(self._uptime_ms(), _wall_ms())
 
     def object_stamp_ms(self) -> int:
-        """As `stamp_ms`, for buckets. Raises Unready while it may be wrong by over a year."""
+        """Like `stamp_ms`, for buckets. Raises Unready while the time may be wrong by over a year."""
         self.refresh()
         if self._time.is_far_off:
             raise errors.Unready(self._time.why_unconfirmed())
         return self.stamp_ms()
 
     def now_ms(self) -> int:
-        """The best guess, for ordering and display: the confirmed time, else this node's clock."""
+        """Return the best estimate, for ordering and display: the confirmed time, or else this node's clock."""
         return self.confirmed_ms() or _wall_ms()
 
     def problems(self) -> list[Problem]:
-        """Large skew, and a jump that is not accepted yet."""
+        """Report large skew, and a clock jump that has not been accepted yet."""
         return self._time.problems()
 
     def refresh(self) -> None:
-        """Ask the members now, unless the time is confirmed and this node's clock has not jumped since."""
+        """Poll the members now, unless the time is confirmed and this node's clock has not jumped since."""
         if self._is_in_doubt():
             with self._polling:
                 if self._is_in_doubt():
@@ -137,7 +140,7 @@ class ClusterClock:
             log.warning("the time is not confirmed any more: %s", self._time.why_unconfirmed())
 
     def _read_peers(self) -> dict[str, int]:
-        """The offsets of those that answer soon, by name. One that still owes an answer is not asked again."""
+        """Return the clock offsets of the peers that respond in time, by name. Skips peers with a pending request."""
         offsets: dict[str, int] = {}
 
         def read(peer: Peer) -> None:

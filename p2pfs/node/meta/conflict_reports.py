@@ -1,4 +1,4 @@
-"""Writes what only this node's discarded history had into the ledger, so that all report it and keep its blocks."""
+"""Records the changes of a discarded local ledger history as conflicts, so all nodes report them and keep the data."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CHANGE_BYTES = 128 * 1024
 
 
 class LedgerReports:
-    """A worker. Until it is through, `is_pending` keeps all nodes from collecting garbage."""
+    """The worker that records conflicts. Until it is done, `is_pending` blocks garbage collection on all nodes."""
 
     def __init__(self, keeping: RaftNode, proposer: Proposer, checks: LedgerChecks) -> None:
         self._keeping = keeping
@@ -34,15 +34,15 @@ class LedgerReports:
         self._checks = checks
         self._superseded = ledger_recovery.superseded(keeping.path)
         self._beginnings = keeping.beginnings
-        """As of the last look for such files."""
+        """The ledger's generation at the last scan for superseded files."""
 
     def start(self) -> None:
-        """Begin."""
+        """Start the worker in the Raft node's greenlet group."""
         self._keeping.group.loop("report", self._step)
 
     @property
     def is_pending(self) -> bool:
-        """This node may have changes, or have lost some, that no row tells of."""
+        """Whether this node may have changes, or may have lost changes, that no ledger row records yet."""
         keeping = self._keeping
         return bool(self._superseded) or keeping.ledger.is_partial or self._beginnings != keeping.beginnings
 
@@ -83,7 +83,7 @@ class LedgerReports:
 
 
 def _conflicts(reader: LedgerReader, old: Superseded, rows: list[Row]) -> Iterator[tuple[RowKey, str | None]]:
-    """Of rows of a discarded history, what the current one has neither as a row nor as a conflict."""
+    """Yield the rows of a discarded history that the current one has neither as a row nor as a conflict."""
     histories = {kind.split(":")[1] for kind, _ in reader.groups() if kind.startswith(conflicts.PREFIX)}
     for row in (row for row in rows if old.is_own(row, reader)):
         current, value = reader.row(row.place), row.value

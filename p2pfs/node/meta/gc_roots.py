@@ -1,6 +1,6 @@
-"""All that is to be kept, whatever door it came by: what is pinned, and what is in buckets.
+"""Lists the roots for garbage collection: the catalog's pins and the objects in buckets.
 
-What a row of the ledger keeps is shown as a pin, so that one audit, one repair and one collection serve both.
+Ledger rows with content are presented as pins, so that the same audit, repair and garbage collection serve both.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ ORIGIN = "ledger"
 
 
 class Written(NamedTuple):
-    """A page of the ledger: whole changes."""
+    """A page of ledger rows. A change is never split across pages."""
 
     pins: list[Pin]
     rows: int
-    """Those without content, too."""
+    """The number of rows, including those without content."""
     up_to: int
-    """The number of the last change."""
+    """The sequence number of the last change."""
 
 
 class GcRoots:
-    """The roots of everything, for greenlets."""
+    """Reads the roots from the catalog and the ledger, for use from greenlets."""
 
     def __init__(
         self, pinning: ReplicatedCatalog, keeping: RaftNode, refresh: Callable[[], None], replicas: Callable[[], int],
         check_complete: Callable[[], None] = lambda: None,
     ) -> None:
-        """`refresh` sees to it that this node's copy of the ledger is as new as anybody's, and `check_complete` that
-        `written` meets all of its rows. Both raise P2pfsError.
+        """`refresh` brings the local ledger up to date with all members. `check_complete` verifies that `written`
+        visits every row. Both raise P2pfsError.
 
-        `replicas`: the cluster's setting, which objects follow, however few members there were when they came.
+        `replicas` returns the cluster's setting. Objects follow it, however few members existed when they were written.
         """
         self.pinning = pinning
         self.refresh = refresh
@@ -51,7 +51,7 @@ class GcRoots:
         self._replicas = replicas
 
     def on_change(self, tell: Callable[[list[Pin]], None]) -> None:
-        """`tell` is called on the hub with what came and went, and must not block."""
+        """Register a callback for added and removed roots. It is called on the hub and must not block."""
         self.pinning.on_change = tell
         self._keeping.on_change = lambda changed: tell([
             *pins_of(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
@@ -59,43 +59,43 @@ class GcRoots:
 
     @property
     def count(self) -> int:
-        """How many there are, about."""
+        """The approximate number of roots."""
         return self.pinning.run(self.pinning.catalog.counts).live + self._keeping.read_any(lambda it: it.kept()).rows
 
     def live(self, most: int) -> Iterator[list[Pin]]:
-        """What is wanted, in pages of about `most`."""
+        """Yield all live roots, in pages of about `most`."""
         yield from self.pinned(most)
         yield from (page.pins for page in self.written(0, LAST, most))
 
     def pinned(self, most: int) -> Iterator[list[Pin]]:
-        """Of that, the catalog's part."""
+        """Yield the catalog's live pins, in pages."""
         after = None
         while page := self.pinning.run(self.pinning.catalog.pins, after, most):
             yield page
             after = page[-1]
 
     def written(self, after: int, up_to: int, most: int) -> Iterator[Written]:
-        """Of the ledger's part, what is left of the changes in this range, oldest first."""
+        """Yield the ledger rows that remain from the changes in this range, oldest first."""
         while rows := self._keeping.read_any(methodcaller("written", after, up_to, most)):
             after = rows[-1].seq
             yield Written(list(pins_of(rows, self._replicas())), len(rows), after)
 
     def count_written(self, after: int, up_to: int) -> int:
-        """How many rows `written` would read."""
+        """Return the number of rows that `written` would read."""
         return self._keeping.read_any(lambda it: it.count_written(after, up_to))
 
     @property
     def whole_up_to(self) -> int:
-        """What is `written` up to this change can only become less, while `basis` stays the same."""
+        """Up to this change, the rows from `written` can only shrink, as long as `basis` stays the same."""
         return self._keeping.whole_up_to
 
     @property
     def basis(self) -> object:
-        """Another one when the same changes may want something else."""
+        """A value that changes whenever the same sequence numbers may stand for different roots or replica counts."""
         return self._keeping.beginnings, self._replicas()
 
     def removed(self, since_ms: int, most: int) -> Iterator[list[Pin]]:
-        """What is not wanted any more since then."""
+        """Yield the roots that were removed since `since_ms`, as tombstones."""
         after = None
         while page := self.pinning.run(self.pinning.catalog.removed_since, since_ms, after, most):
             yield page
@@ -107,9 +107,9 @@ class GcRoots:
 
 
 def pins_of(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
-    """What rows keep, in so many copies at least."""
+    """Yield a pin with at least `replicas` replicas for each row that has content."""
     with_content = [(row.place, row.value) for row in rows if row.value is not None and '"cid"' in row.value]
-    values = json.loads(f"[{','.join(value for _, value in with_content)}]")  # a page at once takes half of the time
+    values = json.loads(f"[{','.join(value for _, value in with_content)}]")  # parsing a page at once is twice as fast
     for (place, _), value in zip(with_content, values, strict=True):
         name = f"{place.bucket}/{place.key}"
         try:
@@ -122,6 +122,6 @@ def pins_of(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
 
 
 def dropped_pin(dropped: Dropped) -> Pin:
-    """What no row keeps since a while, as a tombstone."""
+    """Return a tombstone for content that no row references any more."""
     stamp = stamp_of(dropped.at_ms)
     return Pin(CID.parse(dropped.cid), "", 0, None, 1, 1, dropped.at_ms // 1000, stamp, ORIGIN, removed=True)

@@ -1,4 +1,4 @@
-"""Background checks of this node's ledger: against its own checksums, and against the copies of other nodes."""
+"""Checks the local ledger in the background, against its own checksums and against the replicas on other nodes."""
 
 from __future__ import annotations
 
@@ -29,53 +29,53 @@ VERIFY_S = 24 * 3600.0
 COMPARE_S = 15.0
 ASK_S = 2.0
 WITNESSES = 3
-"""Members that a leader asks each time whom they follow."""
+"""The number of members that the leader asks, in each round, which leader they follow."""
 
 
 class LedgerChecks:
-    """Verifies the file daily, keeps its second copy and its reserve, and compares digests with the voters."""
+    """Verifies the file daily, maintains its backup journal and disk reserve, and compares digests with voters."""
 
     def __init__(self, keeping: RaftNode) -> None:
         self.copy_error = ""
-        """Why there is no current second copy."""
+        """The reason why the journal is not up to date, if any."""
         self._keeping = keeping
         self._thread = green.NativePool("ledger-checks", 1)
         self._lock = green.Semaphore(1)
         self._is_stopping = False
         self._verified_at = time.monotonic()
-        keeping.is_verification_due = keeping.path.stat().st_size > SMALL_BYTES  # else it was when it was opened
+        keeping.is_verification_due = keeping.path.stat().st_size > SMALL_BYTES  # small files are verified on open
 
     def start(self) -> None:
-        """Begin."""
+        """Start the periodic checks in the Raft node's greenlet group."""
         self._keeping.group.loop("maintain", self._maintain)
         self._keeping.group.loop("compare", self._compare, first_s=COMPARE_S)
 
     def abort(self) -> None:
-        """End long reads, before the greenlets that wait for them are ended."""
+        """Abort long reads. Call it before stopping the greenlets that wait for them."""
         self._is_stopping = True
 
     def close(self) -> None:
-        """After they were."""
+        """Close the thread. Call it after those greenlets have stopped."""
         self._thread.close()
 
     def run(self, job: Callable[[], T]) -> T:
-        """Long work on a file, in a thread that no request waits for."""
+        """Run a long file operation in a thread that no request depends on."""
         return self._thread.run(job)
 
     # --- the file ------------------------------------------------------------------------------------
 
     def verify(self) -> None:
-        """Read all of it, and write its second copy anew. Raises Unready if it is damaged: it is rebuilt then."""
+        """Verify the whole file and rewrite its journal. If it is damaged, starts a rebuild and raises Unready."""
         self._read_from_disk(LedgerReader.verify)
         self._verified_at, self._keeping.is_verification_due = time.monotonic(), False
         self._rewrite_copy()
 
     def check_complete(self) -> None:
-        """Raises Unready unless a walk by the index meets every row."""
+        """Raise Unready unless an index scan visits every row."""
         self._read_from_disk(LedgerReader.check_complete)
 
     def _read_from_disk(self, job: Callable[[LedgerReader], T]) -> T:
-        """By a new connection: one that is in use has pages in its cache that may be damaged on the disk."""
+        """Run `job` on a new connection, because the page cache of an open one could hide damage on the disk."""
         def read() -> T:
             require_mounted(path.parent)
             if not path.exists():
@@ -91,7 +91,7 @@ class LedgerChecks:
         keeping, ledger = self._keeping, self._keeping.ledger
         if not keeping.level.voters or keeping.cluster.takes_nothing:
             return MAINTAIN_S
-        with contextlib.suppress(errors.Unready, errors.Interrupted):  # it is being replaced, or the node stops
+        with contextlib.suppress(errors.Unready, errors.Interrupted):  # ledger being replaced, or node stopping
             keeping.run(ledger.reserve.refill)
             keeping.is_disk_full = keeping.run(ledger.reserve.is_needed)
             if keeping.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
@@ -114,7 +114,7 @@ class LedgerChecks:
                     keeping.run(ledger.install_journal, draft, clearings)
             self.copy_error = ""
 
-    # --- the other copies ----------------------------------------------------------------------------
+    # --- the other replicas --------------------------------------------------------------------------
 
     def _compare(self) -> float:
         self.compare_digests()
@@ -122,7 +122,7 @@ class LedgerChecks:
         return COMPARE_S
 
     def compare_digests(self) -> None:
-        """Fetch the ledger anew if it differs from that of most voters, or, without such a majority, the leader's."""
+        """Refetch the ledger if it differs from the majority of voters or, without a majority, from the leader."""
         keeping, keeper, level = self._keeping, self._keeping.keeper, self._keeping.level
         mine = keeping.digest_at(level.seq)
         if mine is None or not keeper.leader:
@@ -140,7 +140,7 @@ class LedgerChecks:
             keeping.refetch()
 
     def _look_for_other_leaders(self) -> None:
-        """After a restore, two groups of voters may have no member in common, and never exchange a Raft message."""
+        """Detect a second leader: after a restore, two disjoint groups of voters may never exchange a Raft message."""
         keeping, keeper = self._keeping, self._keeping.keeper
         if keeper.reading(now_s()) is None:
             return
@@ -152,7 +152,7 @@ class LedgerChecks:
                 keeping.note(keeper.meet(now_s(), level_from_wire(answer["level"])))
 
     def ask_all(self, members: Iterable[str], request: Fields, wait_s: float = ASK_S) -> dict[str, Fields]:
-        """Send RAFT to those that live. By member, the answers that came in time; `{}` for an older version."""
+        """Send RAFT to the live `members`. Returns the timely responses by member, with `{}` for an older version."""
         answers: dict[str, Fields] = {}
 
         def ask(peer: Peer) -> None:
@@ -174,7 +174,7 @@ class LedgerChecks:
 
 
 def ask_raft(peer: Peer, request: Fields, wait_s: float) -> Fields:
-    """Raises P2pfsError."""
+    """Send a RAFT request to a peer and return the parsed response. Raises P2pfsError."""
     body = wire.dump_json(request)
     lane = "probe" if wait_s <= ASK_S else "bulk"  # a long wait must not hold up the failure detector
     answer: Fields = wire.parse_json(

@@ -1,6 +1,7 @@
-"""What leaves buckets by itself: objects whose time is over, and uploads that nobody ended.
+"""Applies S3 lifecycle rules: expires objects and old versions, and aborts incomplete multipart uploads.
 
-The leader does it, so that it is done once, and only by the confirmed time. A row that changed meanwhile stays.
+Only the leader does this, so that it happens once, and only with a confirmed time. A row that changed after it was read
+is kept.
 """
 
 from __future__ import annotations
@@ -24,28 +25,29 @@ from p2pfs.node.meta.raft_node import RaftNode
 log = logging.getLogger(__name__)
 
 LOOK_S = 600.0
-"""Between two passes; there is also one after midnight, and when this node becomes the leader."""
+"""Interval between passes. A pass also runs after midnight UTC, and when this node becomes the leader."""
 TICK_S = 2.0
 PAGE = 500
 DAY_MS = 24 * 3600 * 1000
 ABORT_DAYS = 7
-"""After so many days an upload in parts is given up, unless its bucket says otherwise."""
+"""Days after which a multipart upload is aborted, unless a rule of its bucket says otherwise."""
 GONE_DAYS = 7
-"""For so long it is known what was removed; a node that was away for longer gets all rows anew."""
+"""Days for which row deletions are remembered. A node that was down for longer refetches all rows."""
 
 
 def due_ms(at_ms: int, days: int) -> int:
-    """When something from that time is so many days old, as Amazon S3 counts: rounded up to the next midnight UTC."""
+    """Return the time `days` after `at_ms`, rounded up to the next midnight UTC as Amazon S3 does."""
     return (at_ms // DAY_MS + days + 1) * DAY_MS
 
 
 class LifecycleWorker:
-    """Looks at each bucket from time to time."""
+    """Periodically applies the lifecycle rules of each bucket."""
 
     def __init__(
-        self, keeping: RaftNode, proposer: Proposer, grace_s: Callable[[], float], confirmed_ms: Callable[[], int | None]
+        self, keeping: RaftNode, proposer: Proposer, grace_s: Callable[[], float],
+        confirmed_ms: Callable[[], int | None],
     ) -> None:
-        """`grace_s`: for so long what was removed is kept."""
+        """`grace_s` returns how long removed content is retained."""
         self._keeping = keeping
         self._proposer = proposer
         self._grace_s = grace_s
@@ -55,7 +57,7 @@ class LifecycleWorker:
         """Whether this node was the leader at the last pass, and the confirmed day."""
 
     def start(self) -> None:
-        """Begin."""
+        """Start the worker in the Raft node's greenlet group."""
         self._keeping.group.loop("expire", self._tick, first_s=TICK_S)
 
     def _tick(self) -> float:
@@ -75,7 +77,7 @@ class LifecycleWorker:
         return TICK_S
 
     def expire(self) -> int:
-        """Remove what is due in all buckets, and the uploads of deleted ones; how many rows went."""
+        """Remove what has expired in all buckets, and the uploads of deleted buckets. Returns the number of rows."""
         self._proposer.refresh()
         gone = orphaned_uploads.remove_all_orphans(self._keeping, self._proposer)
         for bucket in self._rows(BUCKET, ""):
@@ -93,7 +95,7 @@ class LifecycleWorker:
         return gone
 
     def _expire_objects(self, bucket: Row, rule: dict[str, Any], now_ms: int) -> int:
-        """What was written too long ago; from a date on, all that there is."""
+        """Expire the objects older than the rule's days, or all matching objects once its date has passed."""
         gone, days = 0, rule.get("expire_days")
         if days is None and not 0 < rule.get("expire_at", 0) <= now_ms:
             return 0
@@ -106,7 +108,7 @@ class LifecycleWorker:
         return gone
 
     def _expire_versions(self, bucket: Row, rule: dict[str, Any], now_ms: int) -> int:
-        """Those that another one has followed too long ago, but for the newest of them and for locked ones."""
+        """Remove versions that have been noncurrent for too long, except the newest `old_kept` and locked ones."""
         if (days := rule.get("old_days")) is None:
             return 0
         gone = 0
@@ -121,7 +123,7 @@ class LifecycleWorker:
         return gone
 
     def _expire_marks(self, bucket: Row, rule: dict[str, Any]) -> int:
-        """Marks of deletion that hide nothing any more."""
+        """Remove delete markers that no longer hide any version."""
         gone = 0
         for newest, older in self._versions(bucket, rule) if rule.get("expire_marks") else ():
             first, *others = itertools.islice(older, 2)
@@ -130,7 +132,7 @@ class LifecycleWorker:
         return gone
 
     def _versions(self, bucket: Row, rule: dict[str, Any]) -> Iterator[tuple[Row | None, Iterator[Row]]]:
-        """Of each key that a rule is for: its newest, if it is there, and the older ones and marks, newest first."""
+        """Yield each matching key's current version or None, and its older versions and markers, newest first."""
         name = bucket.place.key
         found = self._below(VERSION, name, rule["prefix"])
         for key, older in itertools.groupby(found, lambda row: row.place.key):
@@ -141,7 +143,7 @@ class LifecycleWorker:
         return 1
 
     def _end_uploads(self, bucket: str, rules: list[dict[str, Any]], now_ms: int) -> int:
-        """Uploads that are too old go, and then parts without an upload."""
+        """Abort uploads that are too old, then remove parts that belong to no upload."""
         gone, alive = 0, set()
         for row in self._rows(orphaned_uploads.UPLOAD, bucket):
             days = min((
@@ -153,7 +155,7 @@ class LifecycleWorker:
                 gone += 1
             else:
                 alive.add(f"{row.place.version:014x}")
-        old_ms = now_ms - DAY_MS  # of an upload that was begun since we looked, the parts are younger
+        old_ms = now_ms - DAY_MS  # spares the parts of uploads that began after the scan above
         for row in self._rows(PART, bucket):
             if row.place.key not in alive and value_of(row)["at"] < old_ms:
                 self._proposer.change(Change(((row.place, None),), ((row.place, row.seq),)))
@@ -161,11 +163,11 @@ class LifecycleWorker:
         return gone
 
     def _rows(self, kind: str, bucket: str, key: str = "") -> Iterator[Row]:
-        """Those of one key, or of all."""
+        """Yield the rows of one key, or of all keys if `key` is empty."""
         return self._between(kind, bucket, key, f"{key}\0" if key else None)
 
     def _below(self, kind: str, bucket: str, prefix: str) -> Iterator[Row]:
-        """Those whose keys begin so: a rule for `tmp/` does not read the millions beside them."""
+        """Yield the rows with a key prefix, so that a rule for `tmp/` does not read millions of other rows."""
         return itertools.takewhile(lambda row: row.place.key.startswith(prefix), self._between(kind, bucket, prefix))
 
     def _between(self, kind: str, bucket: str, first: str, end: str | None = None) -> Iterator[Row]:

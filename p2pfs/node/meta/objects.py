@@ -1,4 +1,4 @@
-"""What is in buckets, for those who come by other doors than S3: found, listed, written and removed."""
+"""Finds, lists, writes and removes bucket objects for clients that do not use the S3 gateway."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ from p2pfs.node.meta.proposer import Proposer
 from p2pfs.node.meta.raft_node import RaftNode
 
 ATTEMPTS = 8
-"""Of one change, while others write the same key."""
+"""Attempts for one change while other writers modify the same key."""
 PAGE = 1000
 _FIRST = -(2**63)
 
 
 class Objects:
-    """Reads are as new as anybody's. Raises Unready where this node cannot know how new that is."""
+    """Access to buckets. Reads see every acknowledged write, and raise Unready if this node cannot guarantee that."""
 
     def __init__(self, keeping: RaftNode, proposer: Proposer, stamp_ms: Callable[[], int]) -> None:
-        """`stamp_ms`: the time to write into rows."""
+        """`stamp_ms` returns the time to record in rows."""
         self._keeping = keeping
         self._proposer = proposer
         self._stamp_ms = stamp_ms
 
     def has_bucket(self, name: str) -> bool:
-        """Is there such a bucket, as far as this node has heard? After a loss of metadata there may be."""
+        """Return whether the bucket exists in the local ledger. Always true after a loss of metadata, since it may."""
         return bool(self._proposer.loss) or self._row(RowKey(BUCKET, "", name)) is not None
 
     def bucket(self, name: str) -> Row:
-        """Raises NotFound."""
+        """Return the bucket's row. Raises NotFound."""
         self._proposer.refresh()
         found = self._row(RowKey(BUCKET, "", name))
         if found is None:
@@ -40,12 +40,12 @@ class Objects:
         return found
 
     def find(self, name: str, key: str) -> Row | None:
-        """An object's newest version. Raises NotFound when there is no such bucket."""
+        """Return an object's current version, or None. Raises NotFound if the bucket does not exist."""
         self.bucket(name)
         return self._row(RowKey(OBJECT, name, key))
 
     def buckets(self) -> Iterator[dict[str, Any]]:
-        """All of them by name, with how much is in each, older versions among it."""
+        """Yield all buckets in name order, with their usage. The byte count includes older versions."""
         self._proposer.refresh()
         for row in self._after(RowKey(BUCKET)):
             name = row.place.key
@@ -56,7 +56,7 @@ class Objects:
             }
 
     def listed(self, name: str, prefix: str = "") -> Iterator[Row]:
-        """The objects whose keys begin so, by their keys' bytes. Raises NotFound."""
+        """Yield the objects with a key prefix, in byte order of their keys. Raises NotFound."""
         self.bucket(name)
         first = self._row(RowKey(OBJECT, name, prefix))
         if first is not None:
@@ -74,13 +74,13 @@ class Objects:
     # --- changes -------------------------------------------------------------------------------------
 
     def put(self, name: str, key: str, value: dict[str, Any]) -> None:
-        """Make this the newest version of a key. Raises NotFound, Refused."""
+        """Write `value` as the current version of a key. Raises NotFound, Refused."""
         self._change(name, key, lambda bucket, newest, older: buckets.written(
             bucket, key, newest, older, {"at": self._stamp_ms(), **value}
         ))
 
     def remove(self, name: str, key: str) -> None:
-        """Remove a key, or mark it as removed where the bucket keeps versions. Raises NotFound, Refused."""
+        """Remove a key, or add a delete marker if the bucket is versioned. Raises NotFound, Refused."""
         def decide(bucket: Row, newest: Row | None, older: Older) -> Rows:
             if newest is None:
                 raise errors.NotFound(f"there is no {key[:200]!r} in the bucket {name}")

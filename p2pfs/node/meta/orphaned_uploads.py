@@ -1,4 +1,4 @@
-"""Incomplete multipart uploads go with their bucket, and never appear in a later bucket of the same name."""
+"""Removes the multipart uploads of deleted buckets, so that they never appear in a new bucket of the same name."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAGE = 500
 
 
 def apply(keeping: RaftNode, proposer: Proposer, change: Change) -> Outcome:
-    """As `Proposer.change`; one that creates or deletes a bucket also removes the uploads of the deleted one."""
+    """Like `Proposer.change`, but creating or deleting a bucket also removes the uploads left under its name."""
     place, value = change.rows[0] if len(change.rows) == 1 else (RowKey(""), None)
     if place.kind != BUCKET:
         return proposer.change(change)
@@ -39,22 +39,22 @@ def _create(keeping: RaftNode, proposer: Proposer, change: Change, bucket: str) 
     outcome = proposer.change(guarded)
     while isinstance(outcome, RowKey) and outcome.kind in KINDS:
         if not remove_orphans(keeping, proposer, bucket):
-            return proposer.change(change)  # another writer was first, or the bucket's row was lost and comes back
+            return proposer.change(change)  # another writer was first, or a lost bucket row is being restored
         outcome = proposer.change(guarded)
     return outcome
 
 
 def remove_all_orphans(keeping: RaftNode, proposer: Proposer) -> int:
-    """Of every bucket that is gone: after a crash, and where an older version deleted it. How many rows went."""
+    """Remove the uploads of all deleted buckets, left by a crash or an older version. Returns the number of rows."""
     names = {bucket for kind, bucket in keeping.read(lambda it: it.groups()) if kind in KINDS}
     gone = [name for name in sorted(names) if keeping.read(methodcaller("row", RowKey(BUCKET, "", name))) is None]
     return sum(remove_orphans(keeping, proposer, name) for name in gone)
 
 
 def remove_orphans(keeping: RaftNode, proposer: Proposer, bucket: str) -> int:
-    """Remove the uploads and parts of a bucket, as long as it does not exist; how many rows went.
+    """Remove the uploads and parts of a bucket, provided that it does not exist. Returns the number of rows.
 
-    A bucket that still has objects was never deleted: its row was lost, which is no reason to remove anything.
+    A bucket that still has objects was never deleted: its row was lost, and nothing is removed.
     """
     absent, empty = ((RowKey(BUCKET, "", bucket), ABSENT),), ((OBJECT, bucket), (VERSION, bucket))
     proposer.refresh()

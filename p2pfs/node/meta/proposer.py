@@ -1,6 +1,6 @@
-"""The way to the clerk and back: changes of the ledger, and how new one's own copy has to be before it is read.
+"""Forwards ledger writes to the Raft leader, and waits for the read index before reads.
 
-What comes together travels, is decided and is synced together.
+Concurrent requests are batched: they share one message, one proposal and one disk sync.
 """
 
 from __future__ import annotations
@@ -27,38 +27,38 @@ from p2pfs.store.meta.raft_log import command
 T = TypeVar("T")
 
 LEADER_S = 15.0
-"""Until somebody answers who is the clerk: longer than it takes to elect one, on a busy machine, too."""
+"""How long to wait for a leader to respond. It is longer than an election takes, even on a busy machine."""
 NO_MAJORITY_S = 6.0
-"""The same while it is known why there can be none: a client should hear that before its own timeout."""
+"""How long to wait when no election can succeed, so that a client learns the reason before its own timeout."""
 COMMIT_S = 10.0
-"""Until a majority has a change."""
+"""How long to wait for a majority to commit a change."""
 FRESH_S = 10.0
-"""Until this node's copy is as new as the clerk's."""
+"""How long to wait for the local replica to reach the read index."""
 PAUSE_S = 0.05
 HANDOVER_S = 1.5
-"""A leader that has handed over may take so long to answer for the changes that it took before."""
+"""How long a former leader may take to respond for the changes that it accepted before the transfer."""
 SILENT_S = 0.5
-"""A node that does not vote looks for another leader when it has waited so long."""
+"""A learner looks for another leader after waiting this long for a response."""
 BATCH_BYTES = 256 * 1024
-"""Of changes that are decided together; a command has twice as much at most."""
+"""Size limit of a batch of changes. The resulting command is at most twice as large."""
 
 Outcome = int | RowKey
-"""The number of a change that was made, or what was not as it should be."""
+"""The sequence number of an applied change, or the key of the row whose precondition failed."""
 
 
 class Proposer:
-    """Safe to use from all greenlets at once."""
+    """Submits ledger changes and provides the read barrier. Safe for concurrent use by greenlets."""
 
     def __init__(self, keeping: RaftNode, find: Callable[[], bool], trouble: Callable[[], str]) -> None:
-        """`find`: is there a ledger of which this node has not heard? `trouble`: why there is no leader, if known."""
+        """`find` asks the other members whether a ledger exists. `trouble` returns why there is no leader, if known."""
         self.leader_is_silent = green.Event()
         self._keeping = keeping
         self._find = find
         self._trouble = trouble
         self._waiting: dict[LogEntry, tuple[green.Event, list[bool]]] = {}
-        """The changes of this clerk that are on their way, and whether they happened."""
+        """This leader's pending proposals, and whether each was committed."""
         self._proposed = Position(0, 0)
-        """The last change that this node numbered. It may be on its way still, when nobody waits for it any more."""
+        """This node's last proposal. It may still be in flight after its caller has timed out."""
         keeping.on_apply = self._applied
         group = keeping.group
         self._decisions: Batcher[list[Change], list[Outcome]] = Batcher(
@@ -69,32 +69,33 @@ class Proposer:
         )
         self._questions: Batcher[None, int] = Batcher(group, "newest", self._ask_newest, 2**31)
 
-    # --- for everybody -------------------------------------------------------------------------------
+    # --- on any node ---------------------------------------------------------------------------------
 
     def change(self, change: Change) -> Outcome:
-        """Have a change made. Raises Unready without a clerk, and Unreachable when nobody knows whether it was made;
-        QuotaExceeded.
+        """Commit a change through the leader.
+
+        Raises Unready if there is no leader, Unreachable if the outcome is unknown, and QuotaExceeded or NoSpace.
         """
         outcome = self.change_all([change])[0]
         check_quota(outcome)
         return outcome
 
     def change_all(self, changes: list[Change]) -> list[Outcome]:
-        """As `change`, for several, each with an outcome of its own; one after the other."""
+        """Commit several changes in order, each with its own outcome. Quota failures are returned, not raised."""
         self._check_open()
         return self.submit(changes)
 
     def submit(self, changes: list[Change]) -> list[Outcome]:
-        """As `change_all`, for repairs: it also works while buckets are closed after a loss of metadata."""
+        """Like `change_all`, for repairs: it also works while buckets are closed after a loss of metadata."""
         return self._changes.ask(changes, LEADER_S + COMMIT_S)
 
     def refresh(self) -> None:
-        """Go on when this node's copy has all that was acknowledged before the call. Raises Unready."""
+        """Wait until the local replica has every change that was acknowledged before the call. Raises Unready."""
         self.sync()
         self._check_open()
 
     def sync(self) -> None:
-        """As `refresh`, for repairs."""
+        """Like `refresh`, for repairs: it also works while buckets are closed."""
         if not self._keeping.keeper.voters and not self._find():
             return
         seq = self._questions.ask(None, LEADER_S + COMMIT_S)
@@ -103,7 +104,7 @@ class Proposer:
 
     @property
     def loss(self) -> str:
-        """Why buckets are closed: any answer, `no such key` above all, could be wrong. Empty: they are open."""
+        """Why buckets are closed, or empty. After a loss any response could be wrong, especially `no such key`."""
         nodes = {value_of(row).get("node", "a node") for row in self._keeping.ledger.alerts.incidents}
         return loss_text(nodes) if nodes else ""
 
@@ -117,7 +118,7 @@ class Proposer:
         return _divided(outcomes, parts)
 
     def _enter_at(self, changes: list[Change], leader: Peer) -> list[Outcome]:
-        """Send changes to the leader, once: a second time, those that were made would seem to be refused."""
+        """Send changes to the leader at most once. On a retry, changes already applied would appear to be rejected."""
         body = wire.dump_json([change.to_wire() for change in changes])
         sent_at: float | None = None
 
@@ -131,7 +132,7 @@ class Proposer:
         try:
             return parse_outcomes(self._call(leader, ask, lambda: time.monotonic() < (sent_at or 0.0) + HANDOVER_S))
         except errors.Unready:
-            raise  # the leader's own word that it did nothing
+            raise  # the leader confirms that it changed nothing
         except errors.Unreachable as error:
             if sent_at is None:
                 raise errors.Unready(str(error)) from None
@@ -141,7 +142,7 @@ class Proposer:
         return [self.with_leader(self.newest, self._catch_up, errors.Unreachable)] * len(questions)
 
     def _catch_up(self, leader: Peer) -> int:
-        """Ask what a copy has to have; what it lacks comes with the answer, if that is little."""
+        """Ask the leader for the read index. The response includes the missing log entries if they are few."""
         after = self._keeping.level.seq
         seq, recent = parse_newest(self._call(leader, lambda it: it.request("NEWEST", after)))
         self._keeping.learn(RaftEvent(recent))
@@ -150,7 +151,7 @@ class Proposer:
         return seq
 
     def _call(self, leader: Peer, ask: Callable[[Connection], T], may_answer: Callable[[], bool] = bool) -> T:
-        """Wait for the answer only while that node leads, or `may_answer` all the same."""
+        """Call the leader, and abandon the call once it is no longer the leader and `may_answer` returns false."""
         begin = time.monotonic()
 
         def is_wanted() -> bool:
@@ -161,14 +162,14 @@ class Proposer:
         try:
             return call_while(self._keeping.group, is_wanted, lambda: leader.call("ledger", ask))
         except Abandoned:
-            if time.monotonic() > begin + SILENT_S:  # or the same request would wait for it again, with its blocks
+            if time.monotonic() > begin + SILENT_S:  # or the same request would wait for it again, for its blocks
                 leader.avoid("did not answer as the Raft leader")
             raise
 
     def with_leader(
         self, here: Callable[[], T], there: Callable[[Peer], T], again: type[errors.P2pfsError] = errors.Unready
     ) -> T:
-        """Ask the leader, whoever that is by now. `again`: after this nothing was done, so that one may ask again."""
+        """Call `here` on the leader, or else `there` with the leader. Retries after `again`, which must be safe."""
         begin = hopeful_at = time.monotonic()
         while True:
             keeper = self._keeping.keeper
@@ -187,25 +188,25 @@ class Proposer:
             self.leader_is_silent.set()
             green.sleep(PAUSE_S)
 
-    # --- the clerk's ---------------------------------------------------------------------------------
+    # --- on the leader -------------------------------------------------------------------------------
 
     def newest(self) -> int:
-        """The change that a copy has to have before it is read. Raises Unready when this node cannot tell."""
+        """Return the read index. Raises Unready unless this node leads and has heard from a majority recently."""
         seq = self._keeping.keeper.reading(now_s())
         if seq is None:
             raise errors.Unready("this node is not the leader, or has not heard from a majority lately")
         return seq
 
     def newest_and_news(self, after: int) -> bytes:
-        """The answer to NEWEST, for a copy that has all up to `after`."""
+        """Return the response to NEWEST for a replica that has all changes up to `after`."""
         return format_newest(self.newest(), self._keeping.keeper.recent(after))
 
     def decide(self, changes: list[Change]) -> list[Outcome]:
-        """Make changes, in this order. Raises Unready when this node is not the clerk: then nothing was made."""
+        """Commit changes in order. Raises Unready if this node is not the leader, in which case nothing changed."""
         return self._decisions.ask(changes, COMMIT_S)
 
     def _decide(self, parts: list[list[Change]]) -> list[list[Outcome]]:
-        """One batch after the other: so each is decided by a table that has all those before it."""
+        """Commit one batch. Batches run serially, so each is checked against a table that has all earlier ones."""
         keeping, keeper, term = self._keeping, self._keeping.keeper, self._keeping.keeper.term
         before = self._proposed.seq if self._proposed.term == term else 0
         if not keeping.wait_for(max(self.newest(), before), COMMIT_S):
@@ -247,7 +248,7 @@ class Proposer:
 
 
 def loss_text(nodes: Iterable[str]) -> str:
-    """What to tell the operator and clients."""
+    """Return the message for operators and clients after these nodes lost their ledgers."""
     return (
         f"the ledger of {', '.join(sorted(nodes))} was damaged or lost, and no node is known to have all of it: "
         "buckets are closed, and no garbage is collected; bring back what a backup has with `p2pfs-cli s3 import`, "
@@ -256,7 +257,7 @@ def loss_text(nodes: Iterable[str]) -> str:
 
 
 def check_quota(outcome: Outcome) -> None:
-    """Raises QuotaExceeded for a change that was refused for that, NoSpace for one that the leader has no room for."""
+    """Raise QuotaExceeded if a bucket quota rejected the change, or NoSpace if the leader's disk is full."""
     if outcome == RowKey(FULL):
         raise errors.NoSpace("the disk of the Raft leader is full: until it has room, objects can only be deleted")
     if isinstance(outcome, RowKey) and outcome.kind == FULL:
@@ -268,18 +269,18 @@ def _weight_of_all(changes: list[Change]) -> int:
 
 
 def _divided(outcomes: list[Outcome], parts: list[list[Change]]) -> list[list[Outcome]]:
-    """To each part what became of its changes."""
+    """Split the outcomes of a batch into one list for each part."""
     left = iter(outcomes)
     return [list(islice(left, len(part))) for part in parts]
 
 
 def format_newest(seq: int, recent: AppendEntries | None) -> bytes:
-    """A line with the number, and then commands."""
+    """Encode the response to NEWEST: a line with the read index, followed by log entries."""
     return b"%d\n" % seq + (to_wire(recent) if recent else b"")
 
 
 def parse_newest(answer: bytes) -> tuple[int, AppendEntries | None]:
-    """Raises ProtocolError."""
+    """Parse the response to NEWEST into the read index and log entries. Raises ProtocolError."""
     number, _, rest = answer.partition(b"\n")
     message = from_wire(rest) if rest else None
     if not number.isdigit() or len(number) > 18 or not isinstance(message, AppendEntries | None):
@@ -288,7 +289,7 @@ def parse_newest(answer: bytes) -> tuple[int, AppendEntries | None]:
 
 
 def parse_outcomes(body: bytes) -> list[Outcome]:
-    """The answer to ENTER. Raises ProtocolError."""
+    """Parse the response to ENTER, the verb that forwards changes to the leader. Raises ProtocolError."""
     return [_outcome(row) for row in wire.parse_json(body, list)]
 
 

@@ -1,4 +1,4 @@
-"""Who keeps the ledger: how it begins, how each node gets its copy, and which members are the keepers."""
+"""Manages the Raft group: bootstraps the ledger, keeps learners up to date, and selects the voters."""
 
 from __future__ import annotations
 
@@ -26,42 +26,42 @@ from p2pfs.store.meta.ledger_recovery import UNKNOWN_VOTER
 log = logging.getLogger(__name__)
 
 NEWS_WAIT_S = 10.0
-"""So long a node waits with its answer when there is nothing new."""
+"""Long-poll timeout of a LEARN request when there are no new changes."""
 LOOK_S = 5.0
-"""How often a node without a ledger asks whether there is one, and the clerk looks who should be a keeper."""
+"""How often a node without a ledger asks whether one exists, and how often the leader reviews the voters."""
 SEARCH_S = 0.3
-"""How often a node with a ledger asks another one while it knows of no leader."""
+"""How often a node with a ledger polls another node while it knows of no leader."""
 ANSWER_S = 2.0
-"""After so long a question is given up if the leader has changed: who was asked may be frozen."""
+"""After this time a request is abandoned if the leader has changed, because the peer may be frozen."""
 FOUND_S = 10.0
 _LEARNED = "learn"
 
 
 class RaftCluster:
-    """Works by itself; `need` is for whoever needs a ledger where there is none."""
+    """Runs the learner and voter selection loops in the background. `need` bootstraps a ledger on demand."""
 
     def __init__(self, keeping: RaftNode, out_after_s: float) -> None:
         self.may_start_over = False
-        """The operator lets this node lead although it has lost the ledger together with the list of voters."""
+        """Whether the operator lets this node lead although it has lost both the ledger and the list of voters."""
         self._keeping = keeping
         self._out_after_s = out_after_s
         self._bootstrap = Bootstrap(keeping.cluster.id)
         self._lock = green.Semaphore(1)
         self._wake = green.Event()
         self._copies: dict[str, str] = {}
-        """By member, the id of its ledger, as it said last. Keepers have no reason to: see `_copy_of`."""
+        """The ledger id that each member last reported. Voters need not report it: see `_copy_of`."""
         self._copies_changed = green.Event()
         self._voters = keeping.keeper.voters
-        """Those of the last look."""
+        """The voters at the last review."""
         self._last = RaftEvent()
-        """The last answer to LEARN."""
+        """The last response to LEARN."""
 
     def start(self) -> None:
-        """Begin to learn from others, and to choose keepers while this node is the clerk."""
+        """Start catching up from other nodes, and selecting voters while this node is the leader."""
         self._keeping.group.loop("learn", self._learn)
         self._keeping.group.loop("seat", self._seat)
 
-    # --- to have a copy --------------------------------------------------------------------------------
+    # --- catching up ---------------------------------------------------------------------------------
 
     def _learn(self) -> float:
         self._wake.clear()
@@ -71,7 +71,7 @@ class RaftCluster:
         return 0.0
 
     def _learn_now(self) -> float:
-        """Until it is worth asking again."""
+        """Fetch changes from a peer if necessary. Returns the seconds until the next attempt."""
         keeping, keeper = self._keeping, self._keeping.keeper
         if keeper.voters and not keeper.has_to_learn and not keeping.lags:
             return 1.0
@@ -80,18 +80,18 @@ class RaftCluster:
         if peer is None:
             return pause_s
         had = keeper.level
-        # Only the leader is asked to wait for news, and only after it has had a look at this node's history.
+        # Long-poll only the leader, and only after it has checked this node's history.
         waits = bool(self._last.leader_term) and member_of(self._last.sender) == peer.member.id and keeping.is_whole
         try:
             self.learn_from(peer, waits)
-        except errors.P2pfsError as error:  # of an older version, or it goes away just now: others know as much
+        except errors.P2pfsError as error:  # the peer runs an older version or is stopping; another one will do
             log.debug("%s teaches nothing: %s", peer.member.name, error)
             self._last = RaftEvent()
             return pause_s
         return 0.0 if keeping.keeper.level != had else pause_s
 
     def _teacher(self) -> Peer | None:
-        """The clerk if there is one, for it is the first to know; else anybody."""
+        """Pick a peer to learn from: the leader, which has changes first, or else a random one."""
         peers = {peer.member.id: peer for peer in self._keeping.cluster.live_peers()}
         leader = member_of(self._keeping.lags or self._keeping.keeper.leader or self._last.leader)
         if leader in peers:
@@ -99,7 +99,7 @@ class RaftCluster:
         return random.choice(list(peers.values())) if peers else None
 
     def learn_from(self, peer: Peer, waits: bool = False) -> None:
-        """Take what that member knows and this one does not. Raises P2pfsError."""
+        """Fetch and apply the log entries or snapshot chunk that this node is missing. Raises P2pfsError."""
         keeping, keeper = self._keeping, self._keeping.keeper
         level = keeper.level
         is_from_nothing = level.patched > 0 and keeping.run(lambda: keeping.ledger.is_from_nothing)
@@ -113,7 +113,7 @@ class RaftCluster:
             lambda: peer.call(_LEARNED, lambda it: it.request("LEARN", body=request, first_byte_s=2 * NEWS_WAIT_S)),
         ))
         if keeper is not keeping.keeper:
-            return  # it was asked for another table
+            return  # the ledger was replaced during the request
         if member_of(news.sender) == peer.member.id:
             self._note_copy(news.sender)
         self._last, keeping.lags = news._replace(rows=()), ""
@@ -121,14 +121,14 @@ class RaftCluster:
         self.note_leader(news.leader)
 
     def note_leader(self, leader: str) -> None:
-        """What another node says; a voter goes by what the leader itself tells it."""
+        """Adopt the leader that another node reports. A voter ignores this and relies on the leader's own messages."""
         keeper = self._keeping.keeper
         is_told = keeper.id in keeper.voters and not keeper.level.patched
         if not (is_told or keeper.is_leader or keeper.is_halted):
             keeper.leader = "" if member_of(leader) == self._keeping.cluster.id else leader
 
     def teach(self, member: str, request: dict[str, Any]) -> bytes:
-        """The answer to LEARN."""
+        """Return the response to LEARN, by which a member requests the changes that it is missing."""
         keeping = self._keeping
         after, keeper, term = map(request.get, ("after", "keeper", "term"))
         if type(after) is not int or not isinstance(keeper, str) or member_of(keeper) != member:
@@ -137,7 +137,7 @@ class RaftCluster:
         level = level_from_wire(request["level"]) if "level" in request else AppliedState()
         keeping.note(keeping.keeper.hear_of(now_s(), level.position))
         keeping.note(keeping.keeper.meet(now_s(), level, is_leader=False))
-        is_older = type(term) is int and era_of(term) < era_of(keeping.level.term)  # That is news enough.
+        is_older = type(term) is int and era_of(term) < era_of(keeping.level.term)  # respond at once to an older epoch
         waits = keeping.keeper.voters and not is_older and request.get("waits") is not False
         is_from_nothing = request.get("is_from_nothing") is True
         return format_news(keeping.news(after, NEWS_WAIT_S if waits else 0.0, is_from_nothing, bool(level.patched)))
@@ -147,10 +147,10 @@ class RaftCluster:
             self._copies_changed.set()
         self._copies[member_of(voter)] = voter
 
-    # --- to be a keeper --------------------------------------------------------------------------------
+    # --- selecting voters ----------------------------------------------------------------------------
 
     def _seat(self) -> float:
-        """The clerk's: one change at a time, if any is due."""
+        """On the leader, change the voters if necessary, one change at a time."""
         keeping = self._keeping
         self._copies_changed.clear()
         self._note_voters()
@@ -164,14 +164,14 @@ class RaftCluster:
         return 0.0
 
     def _note_voters(self) -> None:
-        """Who was seated since the last look has that ledger, whatever it said before."""
+        """Forget the ledger ids that new voters reported earlier. Their voter ids are authoritative."""
         keeping = self._keeping
         for keeper in set(keeping.keeper.voters).difference(self._voters):
             self._copies.pop(member_of(keeper), None)
         self._voters = keeping.keeper.voters
 
     def _note_losses(self) -> None:
-        """Tell the keeper who is gone for good: a majority of the voters may be."""
+        """Inform Raft which voters are permanently lost. They may be a majority."""
         keeper, cluster = self._keeping.keeper, self._keeping.cluster
 
         def is_lost(voter: str) -> bool:
@@ -182,16 +182,16 @@ class RaftCluster:
         keeper.lost = frozenset(filter(is_lost, keeper.voters))
         others = (it.id for it in cluster.members() if it.id != cluster.id)
         keeper.others = frozenset(self._copy_of(id) or f"{id}/" for id in others)
-        # Such a node may have lost its list of members, too, and would outrank a cluster that is in order.
+        # A node that lost everything may have lost its member list too, and would override a healthy cluster.
         keeper.is_complete = not self._away() and (self.may_start_over or not self.is_all_lost)
 
     @property
     def is_all_lost(self) -> bool:
-        """This node had a ledger, and does not even know its voters any more."""
+        """Whether this node lost its ledger together with the list of voters."""
         return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._keeping.keeper.voters)
 
     def _away(self) -> list[str]:
-        """The names of members that are not struck and do not answer, voters that are not known here among them."""
+        """Return the names of unreachable members that were not forgotten, and the ids of unknown voters."""
         membership = self._keeping.cluster.membership
         voters = {member_of(it) for it in self._keeping.keeper.voters}
         return [
@@ -200,7 +200,7 @@ class RaftCluster:
         ]
 
     def _copy_of(self, member: str) -> str:
-        """The id of its ledger; empty: it has none that this node knows of."""
+        """Return the id of a member's ledger, or an empty string if none is known."""
         if member == self._keeping.cluster.id:
             return self._keeping.id
         votes = (keeper for keeper in self._keeping.keeper.voters if member_of(keeper) == member)
@@ -218,7 +218,7 @@ class RaftCluster:
 
     @property
     def trouble(self) -> str:
-        """Why nobody can change or read what is in buckets, as far as this node knows; empty: nothing is wrong."""
+        """Why buckets can be neither read nor written, as far as this node knows. Empty if nothing is wrong."""
         keeper, cluster = self._keeping.keeper, self._keeping.cluster
         leader = cluster.membership.get(member_of(keeper.leader))
         if not keeper.voters or (leader is not None and leader.is_reachable):
@@ -237,16 +237,16 @@ class RaftCluster:
             ]
             there = len(voters) - len(away)
             if (needed := len(keeper.voters) // 2 + 1 - there) <= 0:
-                return ""  # they elect one just now
+                return ""  # an election is in progress
             whom = " and ".join(away) if needed >= len(away) else f"{needed} of {', '.join(away)}"
             why = f"{there} of {len(keeper.voters)} voters {'is' if there == 1 else 'are'} reachable; start {whom}"
         advice = "or `p2pfs-cli forget` each node that is gone for good"
         return f"buckets can be neither changed nor read: no Raft leader, {why}, {advice}" if away else ""
 
-    # --- to begin ------------------------------------------------------------------------------------
+    # --- bootstrap -----------------------------------------------------------------------------------
 
     def find(self) -> bool:
-        """Is there a ledger? Raises Unready when somebody who might know does not answer."""
+        """Ask the members whether a ledger exists. Raises Unready if none is found and a member does not respond."""
         cluster = self._keeping.cluster
         silent = [it.name for it in cluster.members() if it.id != cluster.id]
         for peer in cluster.live_peers():
@@ -264,7 +264,7 @@ class RaftCluster:
         return False
 
     def need(self) -> None:
-        """See to it that there is a ledger. Raises Refused when a member is away that might have one."""
+        """Ensure that a ledger exists. Raises Unready or Refused if a member that might have one is unreachable."""
         if not self._keeping.keeper.voters and not self.find():
             self._begin()
 
@@ -286,7 +286,7 @@ class RaftCluster:
                 self._bootstrap.end()
 
     def _ask(self, id: str) -> bool:
-        """Have a member promise to begin none. True: there is a ledger already, and this node has begun to learn it."""
+        """Ask a member to promise not to bootstrap. Returns True if a ledger exists, after starting to fetch it."""
         try:
             peer = self._keeping.cluster.peer(id)
             answer = peer.call("ledger", lambda it: it.request("FOUND"), FOUND_S)
@@ -306,7 +306,7 @@ class RaftCluster:
         return False
 
     def promise(self, founder: str) -> bytes:
-        """The answer to FOUND."""
+        """Return the response to FOUND, by which `founder` announces that it wants to bootstrap the ledger."""
         members = [it.id for it in self._keeping.cluster.members()]
         reply = self._bootstrap.be_asked(now_s(), founder, self._keeping.keeper.voters, members)
         self._wake.set()
@@ -323,10 +323,10 @@ def _parse_reply(body: bytes) -> BootstrapReply:
     return BootstrapReply(told["is_promised"], tuple(told["voters"]), tuple(told["members"]))
 
 
-# --- news on the wire --------------------------------------------------------------------------------
+# --- wire format of LEARN responses ------------------------------------------------------------------
 
 def format_news(news: RaftEvent) -> bytes:
-    """The answer to LEARN: a line of JSON, and then commands, or the rows of a page."""
+    """Encode the response to LEARN: a line of JSON, followed by log entries or the rows of a snapshot chunk."""
     page = news.page
     head = {"clerk": news.leader, "page": page and (page.after, page.up_to, page.of[:5])}
     later = {
@@ -338,10 +338,12 @@ def format_news(news: RaftEvent) -> bytes:
 
 
 def parse_news(body: bytes) -> RaftEvent:
-    """Raises ProtocolError."""
+    """Parse the response to LEARN. Raises ProtocolError."""
     line, _, rest = body.partition(b"\n")
     head = wire.parse_json(line, dict)
-    news = RaftEvent(leader=head.get("clerk", ""), sender=head.get("sender", ""), leader_term=head.get("leader_term", 0))
+    news = RaftEvent(
+        leader=head.get("clerk", ""), sender=head.get("sender", ""), leader_term=head.get("leader_term", 0)
+    )
     if list(map(type, news[3:6])) != [str, str, int]:
         raise errors.ProtocolError("an answer to LEARN names the leader, its sender and a term")
     if head.get("page") is not None:

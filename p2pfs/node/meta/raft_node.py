@@ -1,7 +1,7 @@
-"""This node's copy of the ledger, and its part in Raft: does what `core/raft/state_machine.py` says, in order.
+"""Runs Raft for the local ledger replica: executes, in order, the steps that `core/raft/state_machine.py` returns.
 
-Steps that come while the disk writes are one step when it is done, so that all that comes meanwhile shares a sync. A
-ledger that turns out damaged, or of a discarded history, is replaced while the node runs.
+Steps that arrive during a disk write are merged into one, so that they share a sync. A ledger that is damaged, or
+belongs to a discarded history, is replaced while the node runs.
 """
 
 from __future__ import annotations
@@ -47,49 +47,49 @@ T = TypeVar("T")
 RETRY_S = 1.0
 READERS = 2
 DIGESTS = 4096
-"""Changes after which the table's digest is remembered, for other nodes to compare theirs with."""
+"""The number of recent changes for which the table's digest is kept, for comparison with other nodes."""
 FULL_DISK_MS = 10**6
-"""What a node with a full disk says that a write takes, so that another one leads."""
+"""The write latency that a node with a full disk reports, so that another node becomes the leader."""
 
 
 def now_s() -> float:
-    """Goes on while the machine sleeps."""
+    """Return a monotonic time that keeps advancing while the machine is suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 class RaftEvent(NamedTuple):
-    """What another node has that this one lacks: log entries, or a page of rows."""
+    """Catch-up data from another node: log entries, or a snapshot chunk (`page`) with its rows."""
 
     recent: AppendEntries | None = None
     page: SnapshotChunk | None = None
     rows: Sequence[Row] = ()
     leader: str = ""
-    """As that node sees it."""
+    """The leader according to the sender."""
     sender: str = ""
-    """That node's id as a voter; older versions do not tell."""
+    """The sender's voter id. Older versions omit it."""
     leader_term: int = 0
-    """Its term, if it is the leader."""
+    """The sender's term, if it is the leader."""
     digest: int | None = None
-    """Of its table, as of the page."""
+    """The digest of the sender's table at the time of the chunk."""
 
 
 class RaftNode:
-    """The ledger for greenlets. `on_change` is called on the hub with rows that changed, and must not block."""
+    """The local ledger for greenlets. `on_change` is called on the hub with changed rows, and must not block."""
 
     def __init__(self, path: Path, cluster: Cluster, timing: RaftTiming | None = None) -> None:
-        """Raises Refused, NoSpace."""
+        """Open the ledger at `path`. Raises Refused, NoSpace."""
         self.path = path
         self.cluster = cluster
         self.on_change: Callable[[Changed], None] = lambda changed: None
         self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, level: None
-        """Called on the hub when the table has these, and is at that level."""
+        """Called on the hub after log entries were applied, with the entries and the new applied state."""
         self.group = green.Group("ledger")
         self.beginnings = 0
-        """So often the table was begun anew: then the numbers of changes may be those of other ones."""
+        """The table's generation. After it changes, the same sequence numbers may denote different changes."""
         self.lags = ""
-        """A keeper that this one has to get pages from: it lags too far for the log."""
+        """The voter to fetch a snapshot from, if this node is too far behind to catch up from the log."""
         self.write_error = ""
-        """Why the disk does not take the write that everything else waits for."""
+        """The error of the failing disk write that blocks all further steps, if any."""
         self.is_disk_full = False
         """Set by `LedgerChecks`."""
         self.is_verification_due = False
@@ -116,9 +116,9 @@ class RaftNode:
         self.ledger, self._readers = ledger, readers
         self.id = f"{self.cluster.id}/{ledger.id}"
         self.level = saved.level
-        """Of the table as it is now; the keeper's is that of the table when all steps are done."""
+        """The table's current applied state. `keeper.level` is the state after all pending steps."""
         self.beginnings += 1
-        self._next = None  # what the keeper before this one still wanted
+        self._next = None  # drop the pending step of the previous Raft instance
         self._digests = [(saved.level.seq, digest)]
         keeper = self.keeper = Raft(self.id, saved, self._timing, random.Random(), now_s(), self._incident)
         self._is_same_history = False
@@ -129,14 +129,14 @@ class RaftNode:
         self._transport = Transport(self.id, self.cluster, self.group, deliver)
 
     def _incident(self, voters: set[str]) -> bytes:
-        """The command that closes the buckets, because those voters may have lost acknowledged changes."""
+        """Return the command that closes the buckets because these voters may have lost acknowledged changes."""
         return command(
             Row(RowKey(INCIDENT, "", id), 0, json.dumps({"node": self.cluster.name_of(id)}))
             for id in sorted(map(member_of, voters))
         )
 
     def start(self) -> None:
-        """Begin to take part."""
+        """Start executing steps and ticking the Raft timers."""
         self._hold_back()
         self.group.supervise("steps", self._work)
         self.group.loop("tick", self._tick)
@@ -146,7 +146,7 @@ class RaftNode:
             self.keeper.hold_back(now_s())
 
     def stop(self) -> None:
-        """Let somebody else be clerk, and close the file."""
+        """Give up leadership, and close the file."""
         self.note(self.keeper.resign(now_s()))
         end = time.monotonic() + SEND_S
         while (self._next or not self._transport.is_idle) and time.monotonic() < end:
@@ -162,16 +162,16 @@ class RaftNode:
         self.ledger.close()
 
     def begin(self, saved: Saved) -> None:
-        """Begin a ledger, of which this node is the only keeper."""
+        """Bootstrap a ledger with this node as its only voter."""
         self.run(self.ledger.begin, saved)
         self._adopt(self.ledger, self._readers, saved, 0)
 
     def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """A job that writes, in the ledger's thread. Raises Unready while the ledger is being replaced."""
+        """Run a job in the ledger's writer thread. Raises Unready while the ledger is being replaced."""
         return self.guarded(lambda: self._thread.run(job, *args, **kwargs))
 
     def read(self, query: Callable[[LedgerReader], T]) -> T:
-        """A question to the table as it is here now; no write keeps it waiting. Raises Unready unless it is whole."""
+        """Query the local table without waiting for writes. Raises Unready unless the table is complete."""
         beginnings = self.beginnings
         self.check_whole(beginnings)
         answer = self.read_any(query)
@@ -179,12 +179,12 @@ class RaftNode:
         return answer
 
     def check_whole(self, beginnings: int) -> None:
-        """Raises Unready unless the table is whole, and was not begun anew since `beginnings`."""
+        """Raise Unready unless the table is complete and still in the generation `beginnings`."""
         if not self.is_whole or beginnings != self.beginnings:
             raise errors.Unready(f"{self.name} has no complete copy of the ledger now; try again, or ask another node")
 
     def read_any(self, query: Callable[[LedgerReader], T]) -> T:
-        """As `read`, also while the table lacks rows. Raises as `run`."""
+        """Like `read`, but also works on an incomplete table. Raises Unready while the ledger is being replaced."""
         def ask() -> T:
             reader = self._readers.pop()
             try:
@@ -195,13 +195,13 @@ class RaftNode:
         self._reads += 1
         try:
             return self.guarded(lambda: self._reading.run(ask))
-        except errors.NoSpace as error:  # a read needs no room: the disk fails, and another node may answer
+        except errors.NoSpace as error:  # a read needs no space, so the disk is failing; another node may respond
             raise errors.Unready(str(error)) from error
         finally:
             self._reads -= 1
 
     def guarded(self, use: Callable[[], T]) -> T:
-        """Use the ledger's file; damage that this meets has it rebuilt. Raises Unready then."""
+        """Call `use` on the ledger's file. If it finds damage, start a rebuild and raise Unready."""
         keeper = self.keeper
         try:
             if not keeper.is_halted:
@@ -213,7 +213,7 @@ class RaftNode:
 
     @property
     def name(self) -> str:
-        """Of this node."""
+        """This node's member name."""
         return self.cluster.name_of(self.cluster.id)
 
     # --- steps ---------------------------------------------------------------------------------------
@@ -224,7 +224,7 @@ class RaftNode:
         return TICK_S
 
     def note(self, step: Step) -> None:
-        """To be done, after those that came before. Call it at once with what the keeper returned."""
+        """Queue a step after the pending ones. Call it immediately with each step that Raft returns."""
         if step != Step():
             self._next = step if self._next is None else self._next.then(step)
             self._wake.set()
@@ -246,7 +246,7 @@ class RaftNode:
                 self.reopen(str(damage))
                 green.sleep(TICK_S)
             except Exception:
-                self.reopen(self._damage)  # what is in memory is ahead of the disk now: go on as after a crash
+                self.reopen(self._damage)  # memory is now ahead of the disk: recover as after a crash
                 raise
 
     def _do(self, step: Step) -> None:
@@ -256,7 +256,7 @@ class RaftNode:
             self._send(hasty)
             self._write(write)
         self._send(step)
-        if step.level is not None:  # at once: keepers that gather changes first save little CPU time, and no waiting
+        if step.level is not None:  # apply at once: batching would save little CPU time and no latency
             self._became(step.level, self._insist(self.ledger.apply, step.apply, step.level), step.apply)
         if step.superseded_by:
             log.warning("this node's ledger is not the leader's: it is fetched anew, and what differs is kept")
@@ -293,7 +293,7 @@ class RaftNode:
             done.set()
 
     def _insist(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """What comes later builds on this: a failing disk holds up all of it, and somebody else becomes leader."""
+        """Retry a write until it succeeds. A failing disk blocks all later steps, and another node takes over."""
         try:
             while True:
                 try:
@@ -326,18 +326,18 @@ class RaftNode:
     # --- replacing the ledger --------------------------------------------------------------------------
 
     def reopen(self, damage: str) -> None:
-        """Stop using the file, and open it again; with a `damage`, rebuild it first. Does not block."""
+        """Close and reopen the file, rebuilding it first if `damage` is not empty. Does not block."""
         self.keeper.halt()
         self._damage, self._next = damage, None
         self._wake.set()
 
     def refetch(self) -> None:
-        """The rows are not those that other nodes have after the same entries. Does not block."""
+        """Refetch the ledger, because its rows differ from other nodes' after the same entries. Does not block."""
         self._is_same_history = True
         self.note(self.keeper.give_up(self.keeper.level.term))
 
     def make_partial(self) -> None:
-        """Stop waiting for pages that no node may have. The table can then win an election if no other is whole."""
+        """Stop waiting for chunks that no node may have. The table can then win an election if none is complete."""
         self.run(self.ledger.make_partial)
         self.reopen("")
 
@@ -356,25 +356,25 @@ class RaftNode:
 
     @property
     def is_whole(self) -> bool:
-        """The table is all of the ledger as of some change."""
+        """Whether the table holds the complete ledger as of some change."""
         return not (self.level.patched or self.keeper.level.patched or self.ledger.is_partial or self.keeper.is_halted)
 
     @property
     def whole_up_to(self) -> int:
-        """No row is still to come from this change or an earlier one."""
+        """The sequence number up to which the table has all rows, or 0 if it is incomplete."""
         return self.level.seq if self.is_whole else 0
 
     def digest_at(self, seq: int) -> int | None:
-        """Of the table after that change; None if it is not there yet, or that was long ago."""
+        """Return the table's digest after change `seq`, or None if that change is not applied yet or is too old."""
         index = bisect.bisect(self._digests, (seq, math.inf))
         return self._digests[index - 1][1] if index and self.is_at(seq) else None
 
     def is_at(self, seq: int) -> bool:
-        """Are all changes up to there in the table?"""
+        """Return whether the table is complete and has applied all changes up to `seq`."""
         return self.level.seq >= seq and self.is_whole
 
     def wait_for(self, seq: int, seconds: float) -> bool:
-        """Until `is_at`; False when it took longer."""
+        """Wait until `is_at(seq)` holds. Returns False on timeout."""
         end = time.monotonic() + seconds
         while not self.is_at(seq):
             left_s = end - time.monotonic()
@@ -385,26 +385,26 @@ class RaftNode:
     # --- other nodes -----------------------------------------------------------------------------------
 
     def hear(self, sender: str, receiver: str, body: bytes) -> bytes:
-        """The reply to KEEP."""
+        """Handle a KEEP request, which carries a Raft message, and return the response."""
         return self._transport.receive(sender, receiver, body)
 
     def news(self, after: int, wait_s: float, is_from_nothing: bool = False, needs_page: bool = False) -> RaftEvent:
-        """What changed after that: commands, or else a page of rows. Waits for some if there is nothing new."""
+        """Return the log entries after `after`, or else a snapshot chunk. Waits up to `wait_s` if nothing is new."""
         if self.level.seq == after:
             self.wait_for(after + 1, wait_s)
         keeper = self.keeper
-        if not keeper.is_leader:  # a leader that was elected with a partial table needs followers for its first entry
+        if not keeper.is_leader:  # a leader elected with a partial table needs followers to commit its first entry
             self.check_whole(self.beginnings)
         recent = None if needs_page or is_from_nothing else keeper.recent(after)
         page, rows = (None, []) if recent else self.read_any(lambda reader: reader.news(after, is_from_nothing))
-        self.is_verification_due |= after < 0  # perhaps because the last pages from here lacked rows
+        self.is_verification_due |= after < 0  # the last snapshot from this node may have been missing rows
         if page is not None and page.of.patched:
             raise errors.Unready(f"{self.name} has begun to fetch the ledger itself")
         digest = self.digest_at(page.of.seq) if page else None
         return RaftEvent(recent, page, rows, keeper.leader, self.id, keeper.term if keeper.is_leader else 0, digest)
 
     def learn(self, news: RaftEvent) -> None:
-        """Take what another node's `news` gave."""
+        """Apply the result of another node's `news`."""
         if news.recent is not None:
             self.note(self.keeper.learn(now_s(), news.recent))
         if news.page is not None:

@@ -1,4 +1,4 @@
-"""Carries Raft messages between nodes, as KEEP requests and their replies."""
+"""Carries Raft messages between nodes, in KEEP requests and their responses."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 SEND_S = 2.0
-"""For one message to a voter, and its reply."""
+"""Timeout for one message to a voter, including its response."""
 MAX_QUEUED = 32
-"""Messages to a voter that does not answer; they may be lost, for what matters is sent again."""
+"""Queue limit for an unresponsive voter. Dropping messages is safe, because Raft retransmits."""
 POLL_S = 0.1
 
 
 class Transport:
-    """For one voter id: a node that gets a new id gets a new transport, so no reply is taken for the other's."""
+    """The transport of one voter id. A new id gets a new transport, so that it receives no responses to the old one."""
 
     def __init__(self, id: str, cluster: Cluster, group: green.Group, deliver: Callable[[str, Message], None]) -> None:
-        """`deliver` gets each message that arrives, with its sender."""
+        """`deliver` is called with the sender and the message for each incoming message."""
         self._id = id
         self._cluster = cluster
         self._group = group
         self._deliver = deliver
         self._queues: dict[str, collections.deque[Message]] = {}
         self._replies: dict[str, tuple[green.Event, list[Message]]] = {}
-        """By voter: its request that waits for this node's next message to it."""
+        """For each voter, its pending request. The next message to that voter is sent as the response."""
 
     @property
     def is_idle(self) -> bool:
-        """No message waits to be sent."""
+        """Whether all send queues are empty."""
         return not any(self._queues.values())
 
     def send(self, receiver: str, message: Message) -> None:
-        """Does not block."""
+        """Queue a message for a voter without blocking."""
         waiting = self._replies.get(receiver)
         if waiting is not None and not waiting[1]:
             waiting[1].append(message)
@@ -70,10 +70,10 @@ class Transport:
             return peer.call("ledger", lambda it: it.request("KEEP", self._id, receiver, body=body))
 
     def receive(self, sender: str, receiver: str, body: bytes) -> bytes:
-        """The reply to KEEP. A candidate that does not know which ledger is here names the member alone."""
+        """Handle a KEEP request. A candidate that does not know the local ledger's id addresses the member alone."""
         message = from_wire(body)
         if receiver not in (self._id, f"{self._cluster.id}/"):
-            return b""  # to a ledger that was here before
+            return b""  # addressed to a previous ledger of this node
         is_there, replies = self._replies[sender] = green.Event(), []
         try:
             self._deliver(sender, message)
@@ -86,16 +86,16 @@ class Transport:
 
 
 def member_of(voter: str) -> str:
-    """The member id in a voter's id."""
+    """Return the member id part of a voter id."""
     return voter.partition("/")[0]
 
 
 class Abandoned(errors.Unreachable):
-    """A call was given up before its reply."""
+    """A call was abandoned before its response arrived."""
 
 
 def call_while(group: green.Group, is_wanted: Callable[[], bool], call: Callable[[], T]) -> T:
-    """What `call` returns or raises. Raises Abandoned once it is not wanted: a frozen node sends no error."""
+    """Run `call`, but raise Abandoned once `is_wanted` returns false, because a frozen node never sends an error."""
     results: list[T] = []
     failures: list[Exception] = []
 

@@ -1,4 +1,4 @@
-"""Assembles the parts that replicate the ledger, and offers what operators can see of them and do with them."""
+"""Assembles the components that replicate the ledger, and provides their status and operator actions."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ POLL_S = 0.05
 
 
 class ReplicatedLedger:
-    """One for each node. Raises Refused, NoSpace."""
+    """A node's Raft components. The constructor opens the ledger, and raises Refused or NoSpace."""
 
     def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float) -> None:
         self._cluster = cluster
@@ -53,7 +53,7 @@ class ReplicatedLedger:
             self.checks.close()
 
     def _locate_leader(self) -> float:
-        """A node that does not vote has no election timeout, and a frozen leader sends it no error."""
+        """Find the leader for a learner, which has no election timeout and gets no error from a frozen leader."""
         self.proposer.leader_is_silent.wait()
         self.proposer.leader_is_silent.clear()
         if self.keeping.id not in (voters := self.keeping.keeper.voters):
@@ -62,17 +62,17 @@ class ReplicatedLedger:
                     self.raft_cluster.note_leader(str(answer.get("voter")))
         return POLL_S
 
-    # --- what operators see --------------------------------------------------------------------------
+    # --- status --------------------------------------------------------------------------------------
 
     def status(self) -> RaftStatus:
-        """Does not block."""
+        """Return this node's view of the Raft group. Does not block."""
         keeping, keeper = self.keeping, self.keeping.keeper
         can_vote = keeping.id in keeper.voters and keeping.is_whole and not keeping.write_error
         voters, term = tuple(map(member_of, keeper.voters)), max(keeper.term, keeper.level.term)
         return RaftStatus(member_of(keeper.leader), voters, term, keeping.whole_up_to, can_vote)
 
     def problems(self) -> list[Problem]:
-        """Does not block."""
+        """Return the ledger's health problems. Does not block."""
         return list(self._problems()) if self.keeping.keeper.voters else []
 
     def _problems(self) -> Iterator[Problem]:
@@ -105,7 +105,7 @@ class ReplicatedLedger:
     # --- other members -------------------------------------------------------------------------------
 
     def describe(self, request: dict[str, Any]) -> dict[str, object]:
-        """The answer to RAFT."""
+        """Return the response to a RAFT request, after the leader transfer or sync that it asks for."""
         keeping, answer = self.keeping, dict[str, object]()
         if isinstance(member := request.get("transfer_to"), str):
             self._transfer(member)
@@ -121,26 +121,26 @@ class ReplicatedLedger:
         }
 
     def _pending_members(self) -> list[str]:
-        """The names of those that may know of changes that the ledger does not have, or do not answer."""
+        """Return the names of the members that may have changes missing from the ledger, or that do not respond."""
         others = [member.id for member in self._cluster.members() if member.id != self._cluster.id]
         answers = self.checks.ask_all(others, {"sync": True}, SYNC_S)
         pending = [id for id in others if id not in answers or answers[id].get("is_pending")]
         return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reports.is_pending]
 
     def check_collectable(self) -> None:
-        """Raises P2pfsError unless this node's table has everything that any member's ledger refers to."""
+        """Raise P2pfsError unless the local table references all content that any member's ledger references."""
         if trouble := self.proposer.loss or self._why_no_leader():
             raise errors.Unready(trouble)
         self.proposer.refresh()
         if self.keeping.keeper.voters:
             if pending := self._pending_members():
                 raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
-            self.proposer.refresh()  # for what they have just reported
+            self.proposer.refresh()  # pick up the conflicts that they have just reported
 
-    # --- what operators do ---------------------------------------------------------------------------
+    # --- operator actions ----------------------------------------------------------------------------
 
     def scrub(self) -> None:
-        """Verify this node's copy and compare it with the others. What is wrong is repaired in the background."""
+        """Verify the local replica and compare it with the others. Any damage is repaired in the background."""
         with contextlib.suppress(errors.Unready):
             self.checks.verify()
             self.checks.compare_digests()
@@ -158,7 +158,7 @@ class ReplicatedLedger:
             self.raft_cluster.may_start_over = False
 
     def accept_loss(self) -> bool:
-        """Open the buckets with the rows that there are, and let garbage collection go on. False: nothing was lost."""
+        """Reopen the buckets with the surviving rows and unblock garbage collection. Returns False without a loss."""
         if not self.keeping.keeper.voters:
             return False
         self.prepare_import()
@@ -175,7 +175,7 @@ class ReplicatedLedger:
         return bool(incidents)
 
     def transfer_leadership(self, member: str = "") -> str:
-        """Make that member the leader, or the best other voter. Returns who leads. Raises Refused, Unready."""
+        """Transfer leadership to `member`, or to the best other voter. Returns the leader. Raises Refused, Unready."""
         if not self.keeping.keeper.voters:
             raise errors.Refused("there is no Raft leader: no bucket or access key was ever created")
 

@@ -1,4 +1,4 @@
-"""What a user calls a thing (REF) to the CID that it means: a CID, a pin's name, or an object's in a bucket."""
+"""Resolves a user's reference (REF) to a CID. A REF is a CID, a pin name, or the name of an object in a bucket."""
 
 from __future__ import annotations
 
@@ -25,22 +25,22 @@ class Found(NamedTuple):
 
     cid: CID
     pin: Pin | None
-    """The pin that was named, when the REF names one and goes no deeper."""
+    """The pin, if the REF names one and has no further path."""
     path: tuple[bytes, ...]
-    """What was followed inside the root."""
+    """The path that was followed below the root."""
     trail: tuple[CID, ...] = ()
-    """The root, and what each name on the path led to."""
+    """The root, followed by the CID of each path component."""
     place: RowKey | None = None
-    """Where the ledger has it, when it is an object."""
+    """The key of the ledger row, if the REF names an object."""
 
 
 class Resolver:
-    """What REFs mean by now, whatever node it was that heard of them first."""
+    """Resolves REFs, including names that so far only other nodes know."""
 
     def __init__(
         self, pinning: ReplicatedCatalog, fetcher: Fetcher, anti_entropy: AntiEntropy, objects: Objects, grace_s: float
     ) -> None:
-        """`grace_s`: for so long `restore` can bring back what was removed."""
+        """`grace_s` is how long after a removal `restore` can undo it."""
         self._pinning = pinning
         self._fetcher = fetcher
         self._anti_entropy = anti_entropy
@@ -48,9 +48,9 @@ class Resolver:
         self._grace_s = grace_s
 
     def find(self, ref: str) -> Found:
-        """As `resolve`; what no pin is called may be an object: `BUCKET/KEY`, or `s3://BUCKET/KEY` for that alone.
+        """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
 
-        The other members are asked before a name is said to be none.
+        Syncs with the other members before reporting that a name does not exist.
         """
         if ref.startswith(SCHEME):
             try:
@@ -76,9 +76,9 @@ class Resolver:
             raise
 
     def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> Found:
-        """What `s3://BUCKET/...` means as a pin's name, as versions without buckets allowed it.
+        """Resolve `s3://BUCKET/...` as a pin name, which versions without buckets allowed.
 
-        `error` came of asking for the bucket. It is raised if this node knows of that bucket, or of no such pin.
+        `error` came from the bucket lookup. It is raised if this node knows the bucket, or knows no such pin.
         """
         if self._objects.has_bucket(split_name(ref)[0]):
             raise error
@@ -93,7 +93,7 @@ class Resolver:
         raise error
 
     def _perhaps_object(self, ref: str) -> Row | None:
-        """None, too, where nobody can know, if there is no such bucket as far as this node has heard."""
+        """Return the object or None. An unavailable ledger is an error only if this node knows the bucket."""
         bucket, key = split_name(ref)
         if not may_be_bucket(bucket):
             return None
@@ -116,10 +116,10 @@ def _found(ref: str, row: Row | None) -> Found:
 
 
 def resolve(ref: str, pinning: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> Found:
-    """The CID behind `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (newest pin of the name).
+    """Resolve `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (the newest pin of that name).
 
-    Raises NotFound, which says how to undo a removal of the last `grace_s`; UsageError, and what reading a directory on
-    the path raises.
+    Raises NotFound, which explains how to undo a removal within the last `grace_s`. Also raises UsageError, and any
+    error from reading a directory on the path.
     """
     if not ref:
         raise errors.UsageError("an empty REF; give a CID, a pin's name, sha256:HEX or CID/path")
@@ -127,7 +127,7 @@ def resolve(ref: str, pinning: ReplicatedCatalog, fetcher: Fetcher, grace_s: flo
         return _by_sha256(ref.removeprefix("sha256:").lower(), pinning)
     head, *rest = ref.removeprefix("ipfs://").removeprefix("/ipfs/").split("/")
     try:
-        # Before any name: whatever somebody called something, a CID means the bytes that it is the hash of.
+        # CIDs take precedence over names, so that a CID always means the content that it is the hash of.
         cid = CID.parse(head)
     except errors.BadCid as error:
         named = pinning.run(pinning.catalog.find_name, ref)
@@ -139,8 +139,10 @@ def resolve(ref: str, pinning: ReplicatedCatalog, fetcher: Fetcher, grace_s: flo
     return Found(trail[-1], None, path, trail)
 
 
-def _by_name_and_path(ref: str, pinning: ReplicatedCatalog, grace_s: float, error: errors.BadCid) -> tuple[CID, list[str]]:
-    # Names may hold slashes themselves: the longest name that is pinned wins.
+def _by_name_and_path(
+    ref: str, pinning: ReplicatedCatalog, grace_s: float, error: errors.BadCid
+) -> tuple[CID, list[str]]:
+    # Names may contain slashes, so the longest pinned name wins.
     parts = ref.split("/")
     for count in range(len(parts) - 1, 0, -1):
         pin = pinning.run(pinning.catalog.find_name, "/".join(parts[:count]))
@@ -152,12 +154,12 @@ def _by_name_and_path(ref: str, pinning: ReplicatedCatalog, grace_s: float, erro
 
 
 def _way_back(parts: list[str], pinning: ReplicatedCatalog, grace_s: float) -> str | None:
-    """How to restore what had the name, or what was above the path."""
+    """Return a hint on how to restore the removed pin that had this name or a prefix of this path, if any."""
     for count in range(len(parts), 0, -1):
         name = "/".join(parts[:count])
         until_s = versions.restorable_until(pinning, name, grace_s)
         if until_s is not None:
-            # People in several time zones may ask one node.
+            # Use UTC, because one node may serve users in several time zones.
             date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until_s))
             return f"until {date} this brings it back: p2pfs-cli restore {shlex.quote(name)}"
     return None

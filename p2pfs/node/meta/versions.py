@@ -1,4 +1,4 @@
-"""The versions of a name: one for each time that something was stored under it, removed ones among them."""
+"""Lists, removes and restores the versions of a pin name. Each store under a name creates a version."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ PAGE = 1000
 
 
 def live(pinning: ReplicatedCatalog, name: str) -> Iterator[Pin]:
-    """The versions of a name, newest first."""
+    """Yield the live versions of a name, newest first."""
     after = None
     while page := pinning.run(pinning.catalog.named, name, after, PAGE):
         yield from page
@@ -20,14 +20,14 @@ def live(pinning: ReplicatedCatalog, name: str) -> Iterator[Pin]:
 
 
 def check_pattern(pattern: str) -> str:
-    """A pattern that is no longer than names are: each has to be compared with it. Raises UsageError."""
+    """Return the pattern, or raise UsageError if it is longer than a name can be. This bounds the cost of matching."""
     if len(pattern) > MAX_NAME_BYTES:
         raise errors.UsageError(f"a pattern has at most {MAX_NAME_BYTES} characters, as a name has")
     return pattern
 
 
 def names_like(pinning: ReplicatedCatalog, pattern: str) -> Iterator[str]:
-    """The names that a shell's pattern fits; a slash is a character as any other. Raises UsageError."""
+    """Yield the names that match a shell pattern, in which a slash is an ordinary character. Raises UsageError."""
     check_pattern(pattern)
     found, after = pinning.run(pinning.catalog.look, None, PAGE, pattern)
     while True:
@@ -38,20 +38,21 @@ def names_like(pinning: ReplicatedCatalog, pattern: str) -> Iterator[str]:
 
 
 def newest_kept(removed: Iterable[Pin], since_s: float) -> Pin | None:
-    """Of tombstones, that of the version which was stored last, but of none from before `since_s`."""
+    """Among the tombstones written at or after `since_s`, return the one for the most recently stored version."""
     return max((pin for pin in removed if pin.removed_ms >= since_s * 1000), key=_age, default=None)
 
 
 def restorable_until(pinning: ReplicatedCatalog, name: str, grace_s: float) -> float | None:
-    """Until when `restore` can bring back a version of the name, wall clock in seconds; None: it cannot."""
+    """Return the Unix time until which `restore` can bring back a version of the name, or None if it cannot."""
     last = pinning.run(pinning.catalog.removed_since, pinning.now_ms() - int(grace_s * 1000), None, 1, name)
     return last[0].removed_ms / 1000 + grace_s if name and last else None
 
 
 def bury(pinning: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
-    """Tombstones for pins that are given newest first; `origin` is this node's id.
+    """Publish tombstones for `pins`, which are given newest first. `origin` is this node's id.
 
-    The oldest is the first: a name means its newest version to the end, and `restore` brings that back first.
+    The oldest is removed first, so that the name resolves to its newest version until the end, and `restore` brings
+    that version back first.
     """
     for end in range(len(pins), 0, -PAGE):
         pinning.publish(pinning.over(
@@ -61,9 +62,9 @@ def bury(pinning: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
 
 
 def in_old_order(pinning: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pin]:
-    """Versions that are to come back, and those that were stored later under the same names; the oldest first.
+    """Return the versions to restore, plus the later live versions of the same names, oldest first.
 
-    Stamped in this order, a name goes on to mean what was stored last.
+    If they are stamped in this order, each name still resolves to the version that was stored last.
     """
     wanted: dict[Key, Pin] = {pin.key: pin for pin in restored}
     for pin in list(wanted.values()):
@@ -73,5 +74,5 @@ def in_old_order(pinning: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pi
 
 
 def _age(pin: Pin) -> tuple[int, int]:
-    """What was stored in the same second was restored later, if its stamp is."""
+    """Sort by creation time. Within the same second, the stamp decides."""
     return pin.created, pin.stamp

@@ -1,7 +1,7 @@
-"""What this node has seen of each member's catalog, and until when: so that removed is told from never heard of.
+"""Tracks up to what time this node has seen each member's catalog, to distinguish removed pins from unseen ones.
 
-"Seen until T" of a member means: each record that it had at T was here, too, or a newer one with the same key. It is
-learned by comparing with it, and from others who did (docs/CATALOG.md).
+A watermark T for a member means that every record it had at T, or a newer one with the same key, has reached this node.
+Watermarks come from syncing with that member, or indirectly from others that did (docs/CATALOG.md).
 """
 
 from __future__ import annotations
@@ -17,46 +17,46 @@ from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.store.meta.catalog import COMPARED
 
 MOST = 8192
-"""Members of whom others told, in an answer and in memory: more are left out, and what they removed may come back."""
+"""Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
 KEEP_MS = 60_000
-"""How often the time of the last comparison with a member is written down."""
+"""How often the time of the last sync with a member is saved."""
 KEEP_VIA_MS = 3_600_000
-"""The same of what others told: it is about all members each time."""
+"""How often indirect watermarks are saved. Every sync updates them for all members."""
 VIA = f"{COMPARED}via."
 _MAX_MS = 10**15
 
 
 class Watermarks:
-    """Times in milliseconds since 1970 by member, as far as known. Kept in the catalog's notes."""
+    """Watermarks by member, in Unix milliseconds. They are persisted in the catalog's notes."""
 
     def __init__(self, pinning: ReplicatedCatalog, own_id: str) -> None:
         self._pinning = pinning
         self._own_id = own_id
         self._direct: dict[str, int] = {}
-        """When the last comparison that left no difference began."""
+        """The start time of the last sync that left no difference."""
         self._via: dict[str, int] = {}
         self._kept: dict[str, int] = {}
         self._is_read = False
 
     def forget(self) -> None:
-        """The catalog was begun anew: what its notes say now is all that is known."""
+        """Drop the cached watermarks after the catalog was rebuilt, so that they are read again from its notes."""
         for notes in (self._direct, self._via, self._kept):
             notes.clear()
         self._is_read = False
 
     def direct_ms(self, id: str) -> int:
-        """When this catalog and that member's were last equal; 0: never."""
+        """Return when this catalog was last in sync with that member's, or 0 if never."""
         self._read()
         return self._direct.get(id, 0)
 
     def seen(self) -> dict[str, int]:
-        """Until when each member's catalog was seen: what others are told. The latest MOST."""
+        """Return the newest MOST watermarks, direct or indirect, as reported to other members."""
         self._read()
         all = {id: max(self._direct.get(id, 0), self._via.get(id, 0)) for id in {*self._direct, *self._via}}
         return dict(sorted(all.items(), key=lambda item: item[1])[-MOST:])
 
     def sights(self, id: str, told: Mapping[str, int] | None) -> tuple[Sight, Sight]:
-        """What this node saw of that member's records, and what that one saw of ours, as it told (None: it did not)."""
+        """Return what this node has seen of a member and vice versa. `told` is its watermarks, if it sent any."""
         direct_ms, seen = self.direct_ms(id), self.seen()
         if told is not None:
             latest_ms = self._latest_ms()
@@ -70,9 +70,9 @@ class Watermarks:
         )
 
     def note(self, id: str, at_ms: int, told: Mapping[str, int] | None, of: Path | None) -> None:
-        """This catalog and that member's were equal at that time, and it had seen by then what it told before.
+        """Record that this catalog was in sync with a member's at `at_ms`, and adopt the watermarks it sent before.
 
-        `of`: what the catalog's `quarantined` was at that time; nothing is known of one that was begun anew since.
+        `of` is the catalog's `quarantined` value at that time. If the catalog was rebuilt since, nothing is recorded.
         """
         self._read()
         if self._pinning.catalog.quarantined != of:
@@ -103,7 +103,7 @@ class Watermarks:
     def _read(self) -> None:
         while not self._is_read:
             self._read_notes()
-        # A time that is still to come was noted while clocks were ahead: nobody knows until when that one was seen.
+        # A watermark in the future was recorded while clocks were ahead. Its true value is unknown, so drop it.
         latest_ms, struck = self._latest_ms(), {}
         for notes, prefix in ((self._direct, COMPARED), (self._via, VIA)):
             for id in [id for id, ms in notes.items() if ms > latest_ms]:
@@ -115,7 +115,7 @@ class Watermarks:
         of = self._pinning.catalog.quarantined
         found = self._pinning.run(self._pinning.catalog.recall_all, COMPARED)
         if self._pinning.catalog.quarantined != of:
-            return  # these may still be the notes of the catalog before
+            return  # these notes may come from the previous catalog
         for key, value in found.items():
             notes, prefix = (self._via, VIA) if key.startswith(VIA) else (self._direct, COMPARED)
             id = key.removeprefix(prefix)
@@ -125,7 +125,7 @@ class Watermarks:
 
 
 def parse_seen(answer: bytes) -> dict[str, int] | None:
-    """What the answer to an empty PIN tells; None: that version does not. Raises ProtocolError."""
+    """Parse the watermarks in the response to an empty PIN; None for an older version. Raises ProtocolError."""
     told = wire.parse_json(answer, dict).get("seen")
     if told is None:
         return None
