@@ -1,1 +1,1 @@
-"""Keeps the disk as the catalog wants it: finds what lacks, fetches it, collects what nobody wants, reads all again."""
+"""Keeps the local blocks consistent with the metadata: audit, resync, garbage collection and scrub."""

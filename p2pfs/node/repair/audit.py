@@ -1,8 +1,9 @@
-"""The audit: compares what the catalog says with what is on this disk, again and again, and sees that they agree.
+"""Runs the audit, which repeatedly compares the blocks on this disk with the live set and corrects the differences.
 
-A *walk* takes an inventory of all that the pins want (`wanting`); a *comparison* goes through inventory and disk part
-by part (`standing`), and from it follow repair and moving in (`repairing`), moving out (`counting`), and, after a walk,
-collection (`collecting`). What to do about a block is decided in `core/repair/audit.py`; here is when what is done.
+A *walk* builds the live set from all pins (`live_set.py`). A *comparison* checks it against the disk, part by part
+(`diff.py`). Missing blocks are then fetched (`resync.py`), surplus replicas dropped (`replica_count.py`) and, after a
+walk, garbage collected (`garbage_collection.py`). `core/repair/audit.py` decides what to do with each block; this
+module decides when.
 """
 
 from __future__ import annotations
@@ -37,19 +38,20 @@ from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.store.layout import TEMP
 
 BUFFERS = 5
-"""Of 2 MiB, for the audit alone: one for walks, one for the search for hurt pins, the others for repair."""
+"""The audit's own 2 MiB buffers: one for walks, one for finding damaged pins, and the rest for resync."""
 INTRODUCTION_S = 5.0
-"""The first pass waits at most so long until somebody has told who the members are: what a node remembers of them from
-before it was stopped may be wrong, and it would fetch or give up in vain."""
+"""How long the first pass waits for a current member list. The list saved before the restart may be stale, and would
+cause needless fetches and drops.
+"""
 MEET_S = 0.5
 SOUGHT = 1000
-"""Blocks that are on this node alone, or somewhat more, of which it is looked up which pins want them."""
+"""The approximate limit on blocks held only by this node for which the affected pins are looked up."""
 LISTED = 100
-"""Unreadable roots that STATUS names."""
+"""The maximum number of unreadable roots that STATUS lists."""
 
 
 class Audit:
-    """The worker. All passes are made in one greenlet, one after the other; long steps are native jobs."""
+    """The audit worker. Passes run serially in one greenlet, and long steps run in native threads."""
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, replicator: Replicator, anti_entropy: AntiEntropy,
@@ -74,7 +76,7 @@ class Audit:
         self._group = green.Group("audit")
         self._losses = Losses(local, fetcher, contents, self._buffers)
         self.report = AuditReport()
-        """The last walk that was completed, or the one under way."""
+        """The report of the running walk, or else of the last one."""
         self.phase, self.done, self.total = "", 0, 0
         self._requests: list[AuditRequest] = []
         self._wake = green.Event()
@@ -83,7 +85,7 @@ class Audit:
         self._last_end: float | None = None
 
     def start(self) -> None:
-        """Begin, with a walk."""
+        """Start the worker. Its first pass is a walk."""
         if self._cluster.size > 1 or self._config().cluster.seeds:
             self._introduced_by = time.monotonic() + INTRODUCTION_S
         self._cluster.on_change = self.members_changed
@@ -95,7 +97,7 @@ class Audit:
         self._group.loop("worker", self._step)
 
     def stop(self) -> None:
-        """End in the middle of whatever it is; the next start begins anew, and finds what was done."""
+        """Interrupt the current pass. The next start begins a new one, which finds the work already done."""
         self._group.close()
         self.repair.stop()
         self._losses.stop()
@@ -103,33 +105,33 @@ class Audit:
             request.fail(errors.Interrupted("the node is stopping"))
         self._live_set.close()
 
-    # --- what calls for work -------------------------------------------------------------------------
+    # --- triggers ------------------------------------------------------------------------------------
 
     def members_changed(self) -> None:
-        """Other members own shards, or can be reached."""
+        """Schedule work after a change in shard ownership or in the reachability of members."""
         self.repair.forget_failures()
         self._agenda.members_changed(time.monotonic(), bool(self.report.held_up))
         self._wake.set()
 
     def room_made(self) -> None:
-        """There may be room for what others hold for want of it here."""
+        """Retry the blocks that other nodes hold because this one was full, since there may be free space now."""
         self.repair.forget_failures()
         if self.figures.displaced_blocks:
             self._agenda.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
             self._wake.set()
 
     def replicas_changed(self) -> None:
-        """The cluster's setting is another one: which pins want fewer copies, a walk finds out."""
+        """Schedule a walk after the replica setting changed, to find the pins that have fewer replicas than it."""
         self._agenda.want(AuditWork.WALK, time.monotonic())
         self._wake.set()
 
     def _compare_soon(self) -> None:
-        """Bad copies went, and no good ones came in their place: they are missing, and count so after a comparison."""
+        """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
         self._agenda.want(AuditWork.COMPARE, time.monotonic() + UNSETTLED_S)
         self._wake.set()
 
     def pins_changed(self, pins: list[Pin]) -> None:
-        """The catalog has these new records."""
+        """Schedule work for new or changed records."""
         now = time.monotonic()
         are_noted = self._live_set.note(pins)
         if any(pin.removed for pin in pins):
@@ -139,12 +141,12 @@ class Audit:
         self._wake.set()
 
     def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
-        """Ask for a pass now; wait for the request's `done`. Dry: nothing is collected."""
+        """Request a pass now; the caller waits for the request's `done`. A dry pass collects no garbage."""
         self.repair.forget_failures()
         return self._ask_for(AuditRequest(is_dry, is_walk))
 
     def look_for_only_copies(self) -> AuditRequest:
-        """Ask what is on no other member; wait for the request's `done`."""
+        """Request a search for blocks that no other member has; the caller waits for the request's `done`."""
         return self._ask_for(AuditRequest(is_dry=True, is_walk=False, is_about_stopping=True))
 
     def _ask_for(self, request: AuditRequest) -> AuditRequest:
@@ -152,60 +154,61 @@ class Audit:
         self._wake.set()
         return request
 
-    # --- what is known -------------------------------------------------------------------------------
+    # --- results -------------------------------------------------------------------------------------
 
     @property
     def is_current(self) -> bool:
-        """The figures take account of every change that this node knows of."""
+        """Whether the figures reflect every change that this node knows of."""
         return self._agenda.is_current and self._losses.is_known
 
     @property
     def is_done_once(self) -> bool:
-        """There was a comparison since the start: before it the figures say nothing."""
+        """Whether a comparison has finished since the start. Until then the figures are meaningless."""
         return self._last_end is not None
 
     @property
     def figures(self) -> Figures:
-        """What this node is in charge of, and what it has still to fetch."""
+        """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         return self._standing.figures
 
     @property
     def shards(self) -> str:
-        """The shards in this node's charge by their copies (`core/stats.py`)."""
+        """The replication state of each shard that this node is responsible for (`core/stats.py`)."""
         return self._standing.shards
 
     @property
     def surplus(self) -> Amount:
-        """Blocks here that others own, and did not confirm to hold when they were asked last."""
+        """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
         return self._standing.surplus
 
     @property
     def lacking(self) -> Counter[str]:
-        """Ids of the members that own some of the surplus and lack it, with the number of blocks."""
+        """The number of surplus blocks that each owner is missing, by member id."""
         return self._standing.lacking
 
     @property
     def scarce_pins(self) -> int:
-        """Pins that want fewer copies than the cluster's setting."""
+        """The number of pins with fewer replicas than the cluster's setting."""
         return self._live_set.scarce.count
 
     @property
     def lost_pins(self) -> list[LostPin]:
-        """Pins below which there are blocks in our charge that no member has."""
+        """The pins that reference lost blocks for which this node is responsible."""
         return self._losses.pins
 
     @property
     def is_drained(self) -> bool:
-        """This node gives its shards away, and all blocks that it held are where they should be."""
-        if not self._cluster.membership.me.drains:  # the usual answer needs no placement, which may not be there yet
+        """Whether this node is draining and all its blocks have reached their new owners."""
+        if not self._cluster.membership.me.drains:  # the common case needs no placement, which may not exist yet
             return False
         is_looked_at = self._agenda.has_seen_the_members
-        # With no owner left, all others dead or draining too, nothing here is a surplus, and nothing is elsewhere.
+        # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
+        # moved.
         is_owned = bool(self._cluster.order(0))
         return is_owned and is_looked_at and not self.surplus.blocks
 
     def state(self) -> dict[str, Any]:
-        """How it goes, for STATUS."""
+        """Return the audit's progress for STATUS."""
         return {
             "is_running": bool(self.phase), "phase": self.phase, "done": self.done, "total": self.total,
             "last_end": self._last_end, "last_s": round(self.report.seconds, 3), "is_current": self.is_current,
@@ -237,7 +240,7 @@ class Audit:
         self._wake.clear()
 
     def _answer(self, first: AuditRequest) -> None:
-        """A pass for whoever waits for one of that kind by now."""
+        """Run one pass for all pending requests of the same kind as `first`."""
         requests = [request for request in self._requests if request.is_like(first)]
         try:
             if first.is_about_stopping:
@@ -255,7 +258,7 @@ class Audit:
             request.succeed(report)
 
     def _do(self, work: AuditWork, is_dry: bool) -> AuditReport:
-        """One pass, and what follows from it for the next ones."""
+        """Run one pass and update the schedule."""
         begin, report = time.monotonic(), AuditReport()
         if self._live_set.inventory is None:
             work = AuditWork.WALK
@@ -316,7 +319,7 @@ class Audit:
         return report
 
     def _look_at_recent(self) -> bool:
-        """Pins that came since the last walk: only what they want is looked at. False: it takes a walk."""
+        """Check only the blocks of pins added since the last walk. Returns False if a full walk is needed."""
         is_known = self._live_set.enter_recent(self._count_news)
         self.repair.wake()
         return is_known
@@ -337,13 +340,13 @@ class Audit:
         metrics.AUDITS.inc()
         metrics.AUDIT_END.set(self._last_end)
 
-    # --- collecting ----------------------------------------------------------------------------------
+    # --- garbage collection --------------------------------------------------------------------------
 
     def _new_gc_result(self) -> GcResult:
         return self._collection.gc_result(self._config().storage.gc_grace)
 
     def _collect(self, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
-        """Drop what is old enough, unless there is a reason not to."""
+        """Delete the garbage that is old enough, unless something blocks garbage collection."""
         assert self._live_set.inventory is not None
         self._enter("collect", len(gc_result.rows))
         report.held_up = self._obstacle(gc_result, report)
@@ -363,17 +366,17 @@ class Audit:
             self._agenda.want(AuditWork.WALK, time.monotonic())
 
     def _obstacle(self, gc_result: GcResult, report: AuditReport) -> str:
-        """Why nothing may be collected. When it may, all catalogs were compared, and what came is in the inventory."""
+        """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
         if report.unreadable:
             return (
                 f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: what they want "
                 "is not known; bring back who has them, or remove their pins"
             )
-        # It costs more than the walk: where nothing would be collected, once after a start is enough.
+        # This check costs more than the walk. With nothing to collect, once after startup is enough.
         if (gc_result.rows or not self.is_done_once) and not self._live_set.saw_all():
             self._agenda.fail(AuditWork.WALK)
             return "the catalog was damaged, and is begun anew from its journal: its pins are walked again in a moment"
-        # Again after they were met: somebody may have gone away meanwhile.
+        # Check again after the sync, because a member may have gone down during it.
         collection = self._collection
         if obstacle := collection.obstacle() or collection.meet_all() or collection.obstacle():
             return obstacle

@@ -1,4 +1,4 @@
-"""What came of one pass of the audit, and the wish of somebody who waits for one."""
+"""The report of an audit pass, and the request through which a caller waits for one."""
 
 from __future__ import annotations
 
@@ -13,30 +13,30 @@ from p2pfs.node.repair.resync_queue import NOTHING, Amount
 
 @dataclass
 class AuditReport:
-    """Filled as the pass goes on."""
+    """The results of a pass, filled in as it runs."""
 
     pins: int = 0
     blocks: int = 0
-    """Distinct blocks that pins want."""
+    """The number of distinct live blocks."""
     bytes: int = 0
     fetched: Amount = NOTHING
     given_up: Amount = NOTHING
     collected: Amount = NOTHING
     waiting: Amount = NOTHING
-    """Unwanted, and not collected yet: not old enough, held up, or kept for `restore`."""
+    """Garbage that is not collected yet: too recent, blocked, or retained for `restore`."""
     unreadable: list[CID] = field(default_factory=list)
     held_up: str = ""
-    """Why nothing was collected."""
+    """Why garbage collection was blocked."""
     is_cut: bool = False
-    """There is more to collect than one pass does."""
+    """Whether there is more garbage than one pass collects."""
     seconds: float = 0.0
     only_here: Amount = NOTHING
-    """Of wanted blocks, those that no other member says to hold; only where that was the question."""
+    """Live blocks that no other member reports having. Set only if the request asked for it."""
     hurt: list[LostPin] = field(default_factory=list)
-    """The pins that want them, as far as they were looked for."""
+    """The pins that reference those blocks, as far as they were looked up."""
 
     def to_wire(self) -> dict[str, Any]:
-        """As JSON holds it."""
+        """Return the report as a JSON-compatible dict."""
         amounts = {
             f"{name}_{what}": getattr(getattr(self, name), what)
             for name in ("fetched", "given_up", "collected", "waiting") for what in ("blocks", "bytes")
@@ -49,7 +49,7 @@ class AuditReport:
 
 
 class AuditRequest:
-    """Somebody waits for a pass."""
+    """A request for an audit pass. `done` is set when the pass has finished or failed."""
 
     def __init__(self, is_dry: bool, is_walk: bool, is_about_stopping: bool = False) -> None:
         self.is_dry = is_dry
@@ -60,24 +60,24 @@ class AuditRequest:
         self._error: errors.P2pfsError | None = None
 
     def is_like(self, other: AuditRequest) -> bool:
-        """One pass can answer both."""
+        """Return whether one pass can serve both requests."""
         return (self.is_dry, self.is_walk, self.is_about_stopping) == (
             other.is_dry, other.is_walk, other.is_about_stopping
         )
 
     def succeed(self, report: AuditReport) -> None:
-        """The pass is over."""
+        """Complete the request with a report, and wake the caller."""
         self._report = report
         self.done.set()
 
     def fail(self, error: errors.P2pfsError) -> None:
-        """There is none, or it failed."""
+        """Complete the request with an error, because the pass failed or will not run."""
         self._error = error
         self.done.set()
 
     @property
     def report(self) -> AuditReport:
-        """What came of it; only once it is done. Raises what the pass failed with."""
+        """The report, available once `done` is set. Raises the error of a failed pass."""
         if self._report is None:
             raise self._error or errors.InternalError("the pass is not over")
         return self._report

@@ -1,4 +1,7 @@
-"""How this node stands to what the pins want: part by part of the digest space, what is missing, surplus or short."""
+"""Compares the blocks on this disk with the live set, to find missing, surplus and under-replicated blocks.
+
+The digest space is compared one part at a time.
+"""
 
 from __future__ import annotations
 
@@ -21,14 +24,14 @@ from p2pfs.store.blocks.diff import Comparison, compare, compare_some
 from p2pfs.store.blocks.live_set import Inventory
 
 AT_ONCE = 1024
-"""Blocks about which the other members are asked together."""
+"""The number of blocks to gather before querying the other members."""
 MAX_LOST = 200
-"""Lost blocks of one part that are remembered, to tell which pins are hurt; all are counted."""
+"""Lost blocks remembered per part, to find the affected pins. All lost blocks are counted."""
 SHARDS_A_PART = SHARDS // PARTS
 
 
 class DiskDiff:
-    """What the last comparison of each part came to; what is missing goes to the backlog."""
+    """The results of the latest comparison of each part. Missing blocks go to the resync queue."""
 
     def __init__(self, local: LocalStore, cluster: Cluster, backlog: ResyncQueue) -> None:
         self._local = local
@@ -43,7 +46,7 @@ class DiskDiff:
 
     @property
     def figures(self) -> Figures:
-        """What this node is in charge of, and what it has still to fetch."""
+        """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
         missing, displaced = self._backlog.missing, self._backlog.displaced
         return total(self._figures)._replace(
             missing_blocks=missing.blocks - displaced.blocks, missing_bytes=missing.bytes - displaced.bytes,
@@ -52,34 +55,34 @@ class DiskDiff:
 
     @property
     def shards(self) -> str:
-        """Those in our charge by their copies (`core/stats.py`); the others are unknown here."""
+        """The replication state of each shard (`core/stats.py`); unknown where another node is responsible."""
         return "".join(self._shards)
 
     @property
     def surplus(self) -> Amount:
-        """Blocks here that others own, and did not confirm to hold when they were asked last."""
+        """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
         return Amount(sum(it.blocks for it in self._surplus), sum(it.bytes for it in self._surplus))
 
     @property
     def lacking(self) -> Counter[str]:
-        """Ids of the members that own some of the surplus and lack it, with the number of blocks."""
+        """The number of surplus blocks that each owner is missing, by member id."""
         return sum(self._lacking, Counter())
 
     @property
     def lost(self) -> dict[Multihash, Live]:
-        """Blocks in our charge that no member has."""
+        """The blocks that this node is responsible for and that no member has."""
         return {live.block: live for lives in self._lost for live in lives}
 
     @property
     def unsettled(self) -> list[int]:
-        """The parts in which something is not as it should be."""
+        """The parts with missing, surplus or repairable blocks."""
         return [
             part for part in range(PARTS)
             if part in self._repairable or self._surplus[part].blocks or self._backlog.is_missing_in(part)
         ]
 
     def stand(self) -> Callable[[int], Stand]:
-        """Where this node stands in each shard, as of now; callable from native threads."""
+        """Return a function that gives this node's current placement for a shard. Native threads may call it."""
         cluster = self._cluster
         reachable = frozenset(member.id for member in cluster.members() if member.is_reachable)
         possible = cluster.limited(1 << 16)
@@ -87,9 +90,10 @@ class DiskDiff:
         return functools.cache(lambda shard: Stand(cluster.id, cluster.order(shard), reachable, possible, members))
 
     def compare(
-        self, inventory: Inventory, parts: Sequence[int], report: AuditReport, gc_result: GcResult, progress: Callable[[int], None]
+        self, inventory: Inventory, parts: Sequence[int], report: AuditReport, gc_result: GcResult,
+        progress: Callable[[int], None],
     ) -> None:
-        """Each of these parts in turn; what no pin wants goes to the haul. `progress` gets the number of parts done."""
+        """Compare these parts, adding garbage to `gc_result`. `progress` is called with the number of parts done."""
         gathered: dict[int, Comparison] = {}
         size = 0
         for done, part in enumerate(self._backlog.in_turn(parts), 1):
@@ -100,7 +104,8 @@ class DiskDiff:
             report.waiting = report.waiting.plus(kept.blocks, kept.bytes)
             self._backlog.replace(part, self._to_fetch(found))
             gc_result.add(found.unwanted)
-            # Without the rest: after a large `rm` nothing is asked for a long time, and all of it would be in memory.
+            # Keep only what the queries need. After a large `rm` few queries are due, and the rest would pile up in
+            # memory.
             gathered[part] = found._replace(missing=[], unwanted=[], kept=[])
             size += sum(len(alike.lives) for alike in found.counted) + len(found.surplus)
             if size >= AT_ONCE or done == len(parts):
@@ -109,11 +114,11 @@ class DiskDiff:
             progress(done)
 
     def _to_fetch(self, found: Comparison) -> list[Live]:
-        # For a disk that fails nothing is fetched: as for a node that is away, others hold it after `out_after`.
+        # Fetch nothing onto a failed disk. As with a dead node, others take over its shards after `out_after`.
         return [] if self._cluster.takes_nothing else found.missing
 
     def _ask_about(self, gathered: dict[int, Comparison], report: AuditReport) -> None:
-        """Count copies, and give up what others hold."""
+        """Count the replicas on other members, and drop the surplus blocks that they hold."""
         stand_in = self.stand()
         counted = count(self._cluster, stand_in, (row for found in gathered.values() for row in found.counted))
         done, lacking = give_up(
@@ -132,7 +137,7 @@ class DiskDiff:
             report.given_up = report.given_up.plus(went.blocks, went.bytes)
 
     def only_here(self, inventory: Inventory, progress: Callable[[int], None]) -> Iterator[list[Live]]:
-        """Wanted blocks of this node that no other member says to hold, some at a time."""
+        """Yield batches of local live blocks that no other member reports having."""
         here: list[Live] = []
         for part in range(PARTS):
             here += self._local.run(_wanted_here, self._local, inventory, part)
@@ -142,10 +147,10 @@ class DiskDiff:
             progress(part + 1)
 
     def add(self, lives: dict[Multihash, Live]) -> None:
-        """These are wanted since the last comparison, too."""
+        """Compare blocks that became live after the last comparison."""
         found = self._local.run(compare_some, self._local.store, lives, self.stand())
         self._backlog.add(self._to_fetch(found))
-        # At once: a node that drains would not count as drained until the next look, for each branch that came.
+        # Drop surplus right away, or each new branch would keep a draining node undrained until the next comparison.
         done, lacking = give_up(self._local, self._cluster, self.stand(), found.surplus)
         for live, seen in found.surplus:
             if live.block not in done:
@@ -163,14 +168,14 @@ class DiskDiff:
 def _look_at(
     local: LocalStore, inventory: Inventory, part: int, stand_in: Callable[[int], Stand]
 ) -> tuple[Amount, Comparison]:
-    """One part: how much is wanted of it, and what was found. Runs in a native thread."""
+    """Return the amount of live data in one part, and its comparison with the disk. Runs in a native thread."""
     live = inventory.bucket(part)
     shards = range(part * SHARDS_A_PART, (part + 1) * SHARDS_A_PART)
     return _amount(it.size for it in live.values() if it.copies), compare(local.store, live, shards, stand_in)
 
 
 def _wanted_here(local: LocalStore, inventory: Inventory, part: int) -> list[Live]:
-    """What pins want of one part and is here. Runs in a native thread."""
+    """Return the live blocks of one part that are on this disk. Runs in a native thread."""
     here = set().union(*map(local.store.iterate, range(part * SHARDS_A_PART, (part + 1) * SHARDS_A_PART)))
     return [live for live in inventory.bucket(part).values() if live.copies and live.block in here]
 

@@ -1,4 +1,4 @@
-"""Watching this node's disk: how much room it has, whether it is there and takes anything. All members hear of it."""
+"""Monitors this node's disk (free space, presence, writability) and publishes its state to all members."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ log = logging.getLogger(__name__)
 
 LOOK_S = 5.0
 HANG_S = 50.0
-"""A disk that does not answer for so long counts as failed until it does."""
+"""A disk that does not respond for this long counts as failed until it responds."""
 
 
 class DiskMonitor:
-    """What this node's row in the membership says of its disk.
+    """Updates the disk state in this node's membership record.
 
-    One that fails keeps its shards for `out_after`, as a member that is away does; then the node's weight in placement
-    is 0 until the disk is back. What can be read of it is read all the same.
+    A node with a failed disk keeps its shards for `out_after`, as a dead member does. After that its placement weight
+    is 0 until the disk recovers. Blocks that are still readable are served throughout.
     """
 
     def __init__(
         self, local: LocalStore, membership: Membership, config: Callable[[], Config],
         on_other_disk: Callable[[errors.P2pfsError], None],
     ) -> None:
-        """`on_other_disk`: another data directory is in the place of the one that the node has open."""
+        """`on_other_disk` is called if a different data directory has replaced the one that the node opened."""
         self._local = local
         self._membership = membership
         self._config = config
@@ -41,11 +41,11 @@ class DiskMonitor:
         self._failed_at: float | None = None
 
     def start(self) -> None:
-        """Begin."""
+        """Start checking the disk every LOOK_S seconds."""
         self._group.loop("disk", self._step)
 
     def stop(self) -> None:
-        """End."""
+        """Stop the periodic checks."""
         self._group.close()
 
     def _step(self) -> float:

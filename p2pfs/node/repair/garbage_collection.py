@@ -1,7 +1,7 @@
-"""Collection: dropping blocks that no pin wants, and every reason not to.
+"""Garbage collection: deletes blocks that no pin references, after checking that it is safe.
 
-A block goes when it was not put or renewed for `gc_grace`, a walk of all pins did not come by it, and neither did a
-second look, after the catalog was compared with every member. Why that is safe: docs/COPIES.md.
+A block is deleted if it was not written or renewed for `gc_grace`, a walk of all pins did not reach it, and it is still
+not live after a catalog sync with every member. docs/COPIES.md explains why this is safe.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ from p2pfs.store.meta.catalog import ANEW
 log = logging.getLogger(__name__)
 
 MOST = 50_000
-"""Blocks that one pass collects: they are kept in memory, some 10 MB, until all reasons against it were looked for."""
+"""The most blocks that one pass collects. They stay in memory, about 10 MB, until all safety checks have passed."""
 LACKING = (
     "the catalog was begun anew while there were blocks already: put catalog.jsonl back and restart the node, or let "
     "it meet a member that knows the pins"
 )
 CLOCK_S = 60.0
-"""A member whose clock is further off holds up collection: ages cannot be trusted."""
+"""A member with a larger clock skew blocks garbage collection, because block ages cannot be trusted."""
 
 Unwanted = list[tuple[Multihash, Seen]]
 
 
 class GcResult:
-    """What a pass found that no pin wants."""
+    """The unreferenced blocks that a pass found."""
 
     def __init__(self, oldest_ns: int) -> None:
-        """`oldest_ns`: what is younger has to wait."""
+        """Blocks newer than `oldest_ns` are not collected yet."""
         self._oldest_ns = oldest_ns
         self.rows: Unwanted = []
-        """Old enough; MOST at most, the rest is for the next pass."""
+        """The blocks to collect, up to MOST."""
         self.left = NOTHING
-        """Old enough as well, and not among the rows."""
+        """Blocks that are old enough but exceed that limit. They are left for the next pass."""
         self.young = NOTHING
 
     def add(self, unwanted: Unwanted) -> None:
-        """These were found, too."""
+        """Sort more unreferenced blocks into `rows`, `left` and `young`."""
         for block, seen in unwanted:
             if seen.token > self._oldest_ns:
                 self.young = self.young.plus(1, seen.size)
@@ -61,24 +61,24 @@ class GcResult:
 
 
 class GarbageCollector:
-    """What looks for reasons against collecting, and drops what a pass found unwanted."""
+    """Runs the safety checks, and deletes the unreferenced blocks that a pass found."""
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, anti_entropy: AntiEntropy, refresh: Callable[[], None] = lambda: None
     ) -> None:
-        """`refresh` gets what is new in the ledger."""
+        """`refresh` brings the local ledger up to date."""
         self._refresh = refresh
         self._local = local
         self._cluster = cluster
         self._anti_entropy = anti_entropy
         self._pinning = anti_entropy.pinning
         self._past_ms = 0
-        """No block is kept any more for what was removed before."""
+        """Content removed before this time is no longer retained."""
         self._unconfirmed = ""
-        """Why the last walk, or a pass since, had no confirmed time."""
+        """Why the last walk, or a later pass, had no confirmed time."""
 
     def begin_walk(self, grace_s: float) -> int:
-        """Since when removed content is kept, in milliseconds."""
+        """Begin a walk. Returns the time, in milliseconds, since which removed content is retained."""
         self._unconfirmed = ""
         return self._cutoff_ns(grace_s) // 1_000_000
 
@@ -90,13 +90,13 @@ class GarbageCollector:
         return min(age_clock.now_ns(), confirmed_ns) - int(grace_s * 1e9)
 
     def gc_result(self, grace_s: float) -> GcResult:
-        """For what a pass finds."""
+        """Return an empty result for a new pass, with the current age cutoff."""
         oldest_ns = self._cutoff_ns(grace_s)
         self._past_ms = max(0, oldest_ns // 1_000_000)
         return GcResult(oldest_ns)
 
     def obstacle(self) -> str:
-        """Why nothing may be collected now; empty when it may."""
+        """Return why garbage collection is blocked now, or an empty string."""
         cluster = self._cluster
         if cluster.knows_nobody:
             return "none of the seeds was met yet: they may know pins that are not known here"
@@ -116,7 +116,7 @@ class GarbageCollector:
         return self._unconfirmed
 
     def meet_all(self) -> str:
-        """Compare catalogs and clocks with every member; what speaks against collecting, empty when nothing does."""
+        """Sync catalogs and check clocks with every member. Returns why collection is blocked, or an empty string."""
         if missed := self._anti_entropy.compare_all(self._past_ms):
             reasons = ", ".join(f"{name} ({why})" for name, why in missed.items())
             return f"the catalog could not be compared with {reasons}"
@@ -137,7 +137,7 @@ class GarbageCollector:
         return self._pinning.run(self._pinning.catalog.lacks_records)
 
     def drop(self, old: Unwanted, inventory: Inventory, is_dry: bool) -> Amount:
-        """Look again, and drop what is still not in the inventory and was not renewed. How much that is."""
+        """Delete the blocks that are still not in the live set and were not renewed. Returns the amount."""
         parts: dict[int, Unwanted] = collections.defaultdict(list)
         for block, seen in old:
             parts[part_of(block)].append((block, seen))
@@ -151,7 +151,7 @@ class GarbageCollector:
 
 
 def _has_records(peer: Peer) -> bool:
-    """A member whose catalog was not begun anew itself; what it knows is known here, after a comparison."""
+    """Return whether the peer's catalog is complete, rather than restarted empty. If so, a sync completes ours."""
     try:
         answer = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH")), dict)
     except errors.P2pfsError as error:

@@ -1,4 +1,4 @@
-"""What the pins want, as an inventory of blocks: walked as a whole, and kept up to date as pins come."""
+"""Maintains the live set, the blocks that pins reference: built by a full walk, and updated as pins arrive."""
 
 from __future__ import annotations
 
@@ -21,36 +21,33 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.live_set import Inventory
 
 INVENTORY_BYTES = 8 * 1024 * 1024
-"""Of memory, about 200,000 blocks; more go to files in `temp`."""
+"""Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
 RECENT_MOST = 10_000
-"""Pins that are looked at one by one when they arrive; if there are more at once, all are walked."""
+"""The most new pins to process incrementally. If more arrive at once, a full walk runs instead."""
 SLICE = 1024
-"""Blocks of them that are entered together, some KiB each while they are."""
+"""Blocks of new pins to add in one batch. Each takes a few KiB while it is processed."""
 
 
 class LiveSetUpdate(NamedTuple):
-    """What pins want that came since the last walk, or a slice of it, as far as it was not wanted before.
+    """A batch of additions to the live set, from pins that arrived after the last walk.
 
-    What was wanted before is counted already.
+    Blocks that were live before are omitted, because they are already counted.
     """
 
     new: dict[Multihash, Live]
-    """Blocks that no pin wanted so far."""
+    """Blocks that no pin referenced before."""
     is_raised: bool
-    """Of others more copies are wanted than before: they have to be compared anew."""
+    """Whether some existing blocks now need more replicas, so that they must be compared again."""
 
 
 class LiveSet:
-    """The inventory of the last walk, and the pins that came since."""
+    """The live set (`inventory`) of the last walk, and the pins that have arrived since."""
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, contents: GcRoots, buffers: BufferPool, folder: Path,
         replicas: Callable[[], int] = lambda: 1,
     ) -> None:
-        """`folder`: where an inventory may put files that are of use to this process only.
-
-        `replicas`: how many copies the cluster's setting wants.
-        """
+        """`folder` holds the live set's temporary files. `replicas` returns the cluster's replica setting."""
         self._local = local
         self._fetcher = fetcher
         self._contents = contents
@@ -61,21 +58,21 @@ class LiveSet:
         self._damage: Path | None = None
         """The last damaged catalog that was quarantined before the walk."""
         self._basis: object = None
-        """Of the ledger, when the walk began."""
+        """The ledger's `GcRoots.basis` at the start of the walk."""
         self._since_ms = 0
-        """What was removed before is not kept any more."""
+        """Content removed before this time is no longer retained."""
         self._recent: list[Pin] = []
         self._is_overrun = False
-        """Some pins that came were too many to be noted: only a walk finds what they want."""
+        """Whether new pins overflowed `_recent`, so that only a full walk finds their blocks."""
         self.inventory: Inventory | None = None
         self._mark_cache: MarkCache | None = None
         self._replicas = replicas
-        self.scarce = self._scarce_of_walk = LowReplicaPins(1)  # until the first walk none is
+        self.scarce = self._scarce_of_walk = LowReplicaPins(1)  # empty until the first walk
 
     def note(self, pins: list[Pin]) -> bool:
-        """These pins came, for `enter_recent`. False when they are too many: walk then.
+        """Queue new records for `enter_recent`. Returns False if there are too many, and a full walk is needed.
 
-        Of removed ones, too, what they wanted is entered, as kept: they may never have been known here as live.
+        The blocks of removed pins are added too, as retained, because this node may never have seen those pins live.
         """
         for scarce in {self.scarce, self._scarce_of_walk}:
             scarce.note(pins)
@@ -87,9 +84,9 @@ class LiveSet:
         return True
 
     def walk(self, since_ms: int, report: AuditReport, progress: Callable[[int], None]) -> None:
-        """A new inventory, of all pins and of those that were removed at `since_ms` or later.
+        """Build a new live set from all pins, including those removed at or after `since_ms`.
 
-        `progress` gets the number of pins that were walked.
+        `progress` is called with the number of pins walked.
         """
         def count(pins: int) -> None:
             report.pins += pins
@@ -98,7 +95,7 @@ class LiveSet:
         self._since_ms, self._recent, self._is_overrun = since_ms, [], False
         self._damage, self._basis = self._pinning.catalog.quarantined, self._contents.basis
         self._scarce_of_walk = LowReplicaPins(self._replicas())
-        number = 1 - self._number  # not that of the inventory which is in use until this one is complete
+        number = 1 - self._number  # the current live set stays in use until the new one is complete
         inventory = self._local.run(Inventory, self._folder / f"inventory-{number}", INVENTORY_BYTES)
         mark_cache = MarkCache(self._local, self._contents, inventory)
         with self._buffers.buffer() as view:
@@ -106,15 +103,17 @@ class LiveSet:
             self._mark_all(marking, mark_cache, since_ms, count)
         report.unreadable = marking.unreadable
         self.close()
-        self.inventory, self._mark_cache, self._number, self.scarce = inventory, mark_cache, number, self._scarce_of_walk
+        self.inventory, self._mark_cache, self._number, self.scarce = (
+            inventory, mark_cache, number, self._scarce_of_walk
+        )
 
     def saw_all(self) -> bool:
-        """Did the walk come by every pin? A damaged catalog hides some; it was begun anew then."""
+        """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
         self._pinning.check()
         return self._pinning.catalog.quarantined == self._damage
 
     def saw_all_rows(self) -> bool:
-        """Did the walk come by every row of the ledger? One that is damaged, or was replaced since, hides some."""
+        """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""
         try:
             self._contents.check_complete()
         except errors.Unready:
@@ -131,9 +130,9 @@ class LiveSet:
             marking.mark(page)
 
     def enter_recent(self, tell: Callable[[LiveSetUpdate], None]) -> bool:
-        """Enter the pins that came, and `tell` what they want anew, a slice at a time: one pin may want millions.
+        """Add the queued pins, and pass their new blocks to `tell` in batches, since one pin may have millions.
 
-        False: it takes a walk, since one of them cannot be read, or they were too many.
+        Returns False if a full walk is needed, because a pin is unreadable or there were too many.
         """
         pins, self._recent = self._recent, []
         if self._is_overrun:
@@ -149,17 +148,17 @@ class LiveSet:
                 tell(self._local.run(_enter, self.inventory, fresh, buckets))
         finally:
             self._local.run(fresh.close)
-        return not (marking.unreadable or self._is_overrun)  # more may have come meanwhile
+        return not (marking.unreadable or self._is_overrun)  # more pins may have arrived in the meantime
 
     def close(self) -> None:
-        """Let go of the inventory."""
+        """Release the live set's memory and files."""
         if self.inventory is not None:
             self._local.run(self.inventory.close)
             self.inventory = self._mark_cache = None
 
 
 def _enter(inventory: Inventory, fresh: Inventory, buckets: Iterable[int]) -> LiveSetUpdate:
-    """Enter what is in these buckets of `fresh`. Runs in a native thread."""
+    """Merge these partitions of `fresh` into `inventory`. Runs in a native thread."""
     new: dict[Multihash, Live] = {}
     raised: list[Live] = []
     for bucket in buckets:

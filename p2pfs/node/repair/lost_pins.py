@@ -1,6 +1,6 @@
-"""Which pins are hurt by the blocks that no member has any more.
+"""Finds the pins that reference lost blocks, which no member has any more.
 
-To know, all pins have to be walked. That is done beside the audit's passes: repair and figures do not wait for names.
+This requires walking all pins, so it runs separately from the audit's passes and delays neither repair nor statistics.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
 MOST = 1000
-"""Pins that are named; who lost more looks at one after the other with `explain`."""
+"""The most pins to report. Beyond that, the operator checks pins individually with `explain`."""
 PAGE = 1000
 IDLE_S = 60.0
 
 
 class LostPin(NamedTuple):
-    """A pin, and what is lost of it."""
+    """A pin, with the number and size of its lost blocks."""
 
     pin: Pin
     blocks: int
@@ -35,7 +35,7 @@ class LostPin(NamedTuple):
 
 
 class Losses:
-    """The search, in a greenlet of its own; begun anew when other blocks are lost than it was begun for."""
+    """Runs the search in its own greenlet, and repeats it whenever the set of lost blocks changes."""
 
     def __init__(self, local: LocalStore, fetcher: Fetcher, contents: GcRoots, buffers: BufferPool) -> None:
         self._local = local
@@ -47,18 +47,18 @@ class Losses:
         self._wake = green.Event()
         self._group = green.Group("losses")
         self.pins: list[LostPin] = []
-        """As the last search found them, newest first."""
+        """The result of the last search, newest first."""
 
     def start(self) -> None:
-        """Begin."""
+        """Start the worker, which idles until blocks are lost."""
         self._group.loop("search", self._step)
 
     def stop(self) -> None:
-        """End, in the middle of a search if need be."""
+        """Stop the worker, interrupting any running search."""
         self._group.close()
 
     def note(self, lost: Mapping[Multihash, Live]) -> None:
-        """These blocks are lost now, and no others."""
+        """Replace the set of lost blocks."""
         if lost.keys() == self._lost.keys():
             return
         self._lost = lost
@@ -68,7 +68,7 @@ class Losses:
 
     @property
     def is_known(self) -> bool:
-        """`pins` are those of the blocks that are lost now."""
+        """Whether `pins` corresponds to the current set of lost blocks."""
         return self._sought is self._lost
 
     def _step(self) -> float:
@@ -79,12 +79,12 @@ class Losses:
         begin, lost = time.monotonic(), self._lost
         with self._buffers.buffer() as view:
             pins = self.search(view, lost)
-        if self._lost:  # not all found again meanwhile
+        if self._lost:  # unless all blocks were recovered in the meantime
             self._sought, self.pins = lost, pins
         return min(REST * (time.monotonic() - begin), REST_MAX_S)
 
     def search(self, view: memoryview, lost: Mapping[Multihash, Live]) -> list[LostPin]:
-        """The pins that want any of these blocks; `view` is a buffer of 2 MiB to read branches with."""
+        """Return the pins that reference any of these blocks. `view` is a 2 MiB buffer for reading branches."""
         found: list[LostPin] = []
         for page in self._contents.live(PAGE):
             if len(found) >= MOST:

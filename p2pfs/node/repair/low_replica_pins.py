@@ -1,4 +1,4 @@
-"""Pins that want fewer copies than the cluster's setting: stored before it was raised, or with `--replicas`."""
+"""Counts pins with fewer replicas than the cluster's setting: stored before it was raised, or with `--replicas`."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from p2pfs.core.meta.pins import Key, Pin
 
 MOST = 10_000
-"""Pins that are remembered, so that they count no longer once they are raised; of more, only how many they are."""
+"""The most pins to track by key, so that raising their replicas lowers the count. Further pins are only counted."""
 
 
 class LowReplicaPins:
-    """Their number, kept up as pins come."""
+    """A running count that is updated as records arrive."""
 
     def __init__(self, replicas: int) -> None:
         self._replicas = replicas
@@ -19,7 +19,7 @@ class LowReplicaPins:
         self._beyond = 0
 
     def note(self, pins: Iterable[Pin]) -> None:
-        """These are in the catalog now, in place of what it had under their keys."""
+        """Update the count for records that were added to the catalog or replaced others."""
         for pin in pins:
             if pin.removed or pin.replicas >= self._replicas:
                 self._keys.discard(pin.key)
@@ -30,5 +30,5 @@ class LowReplicaPins:
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """The number of live pins below the cluster's setting."""
         return len(self._keys) + self._beyond

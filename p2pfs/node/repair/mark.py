@@ -1,7 +1,7 @@
-"""Walks the roots of pins, branch by branch, and enters what they want in an inventory.
+"""The mark phase: walks the DAGs of pins and adds their blocks to the live set.
 
-The long walks of the audit are made here rather than by `core.ipld.dag.walk`: each branch is one native job that reads,
-checks and takes it apart, leaves are passed on and not remembered, and the walk rests as long as it works.
+The audit uses this instead of `core.ipld.dag.walk` for its long walks. Each branch is read, verified and decoded in one
+native job, leaves are not kept in memory, and the walk sleeps for as long as it works.
 """
 
 from __future__ import annotations
@@ -22,39 +22,39 @@ from p2pfs.node.transfer.local_store import LocalStore
 log = logging.getLogger(__name__)
 
 REST = 1.0
-"""For each second of work the walk rests so many: it never takes more than half of a core."""
+"""Seconds of sleep per second of work, which limits the walk to half a core."""
 PAGE = 250
-"""Pins that are walked together, and between two reports of progress."""
+"""Pins per batch. Progress is reported after each batch."""
 KNOWN_MOST = 100_000
-"""Branches of earlier roots that are remembered, some 15 MB; with more, all are forgotten and may be read again."""
+"""The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
 
 
 class Marker:
-    """One walk over any number of roots; a branch that was seen a short while ago is not read again."""
+    """One walk over any number of roots. Recently visited branches are not read again."""
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, view: memoryview, add: Callable[[list[Live]], None]
     ) -> None:
-        """`view` is a buffer of 2 MiB for the walk alone; `add` is called in a native thread."""
+        """`view` is a 2 MiB buffer for the walk's exclusive use. `add` is called in a native thread."""
         self._local = local
         self._fetcher = fetcher
         self._view = view
         self._add = add
         self._walked: dict[Multihash, int] = {}
         self.unreadable: list[CID] = []
-        """Roots below which a branch could not be read: what they want is known in part only."""
+        """Roots with an unreadable branch, whose blocks are only partly known."""
 
     def mark(self, pins: Iterable[Pin]) -> None:
-        """Everything below the roots of pins; of removed ones, as kept for a while and not wanted.
+        """Mark all blocks below the pins' roots. Blocks of removed pins are marked as retained, with 0 replicas.
 
-        A branch that cannot be read is entered all the same, and the rest of the root is walked.
+        An unreadable branch is still marked, and the walk continues with the rest of the root.
         """
         leaves: list[Live] = []
         for pin in pins:
             copies = 0 if pin.removed else pin.replicas
             if not pin.cid.is_leaf:
                 if len(self._walked) > KNOWN_MOST:
-                    self.forget()  # between roots: within one, it guards against DAGs that fan out without end
+                    self.forget()  # only between roots: within one, the set guards against exponential fan-out
                 if not self._walk(pin.cid, copies):
                     self.unreadable.append(pin.cid)
             elif not pin.cid.is_identity:
@@ -63,11 +63,11 @@ class Marker:
             self._local.run(self._add, leaves)
 
     def forget(self) -> None:
-        """What is marked from now on is entered whole, also where it was before."""
+        """Forget the visited branches, so that later roots are marked in full even where they share blocks."""
         self._walked.clear()
 
     def _walk(self, root: CID, copies: int) -> bool:
-        """True when every branch could be read."""
+        """Mark one root. Returns whether every branch was readable."""
         waiting, is_readable = [root], True
         while waiting:
             cid = waiting.pop()
@@ -88,7 +88,7 @@ class Marker:
         return is_readable
 
     def _open(self, cid: CID, copies: int) -> list[CID]:
-        """The branches below a branch."""
+        """Mark a branch and its leaves, and return its child branches."""
         if cid.is_identity:
             return self._local.run(self._take_apart, cid, digest_of(cid.multihash), copies)
         try:

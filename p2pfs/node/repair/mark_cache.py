@@ -1,8 +1,8 @@
-"""The walk through the buckets, which does not read again what did not change.
+"""Speeds up the mark phase for buckets by reusing the previous walk's results for unchanged ledger rows.
 
-A *stratum* is what is left of a range of the ledger's changes. Whoever overwrites or removes a row takes it out of its
-stratum, and no row ever comes into an old one. So a stratum that has as many rows as at the last walk has the same
-ones, and what they want is copied from the last inventory. Keys that change often gather in the young strata.
+A *segment* is the rows that remain from a range of ledger changes. Overwriting or removing a row takes it out of its
+segment, and no row ever enters an old one. A segment with the same row count as in the last walk therefore has the same
+rows, and its blocks are copied from the last live set. Frequently written keys gather in the newest segments.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.live_set import Excerpt, Inventory
 
 SEGMENT_BLOCKS = 20_000
-"""About so many are walked again for one row that changed; to remember a stratum takes 4 KiB."""
+"""Approximate blocks per segment, all of which are walked again if one row changes. A segment takes 4 KiB of memory."""
 
 
 class MarkSegment(NamedTuple):
-    """The rows of the changes after one and up to another, as a walk found them."""
+    """What a walk found for the changes in the range (`after`, `up_to`]."""
 
     after: int
     up_to: int
@@ -31,7 +31,7 @@ class MarkSegment(NamedTuple):
 
 
 class MarkCache:
-    """Those of one walk, which enters them in one inventory."""
+    """The segments of one walk, which refer to that walk's live set."""
 
     def __init__(self, local: LocalStore, contents: GcRoots, inventory: Inventory) -> None:
         self._local = local
@@ -42,7 +42,7 @@ class MarkCache:
         self._known: list[MarkSegment] = []
 
     def walk(self, last: MarkCache | None, marking: Marker, count: Callable[[int], None]) -> None:
-        """Enter all that rows want. The inventory of the `last` walk is still open; `count` hears of each few pins."""
+        """Mark the blocks of all rows. The live set of `last` must be open. `count` gets each batch's pin count."""
         after = 0
         if last is not None and last._basis == self._basis:
             for segment in last._known:
@@ -54,7 +54,7 @@ class MarkCache:
         self._read(after, LAST, marking, count)
 
     def _copy(self, segment: MarkSegment, source: Inventory) -> MarkSegment | None:
-        """None: it has to be read."""
+        """Copy an unchanged segment from the previous live set. Returns None if it must be read again."""
         if self._contents.count_written(segment.after, segment.up_to) != segment.rows:
             return None
         wanted = self._local.run(self._inventory.copy, source, segment.wanted)
@@ -65,8 +65,8 @@ class MarkCache:
             after = self._read_one(after, up_to, marking, count)
 
     def _read_one(self, after: int, up_to: int, marking: Marker, count: Callable[[int], None]) -> int:
-        """The first stratum of a range; where it ends."""
-        marking.forget()  # what it shares with another one has to stay wanted when that one goes
+        """Mark the first segment of a range, and return the sequence number at which it ends."""
+        marking.forget()  # blocks shared with another segment must stay live when that one is gone
         begin, unreadable = self._inventory.position(), len(marking.unreadable)
         rows = pins = blocks = 0
         for page in self._contents.written(after, up_to, PAGE):

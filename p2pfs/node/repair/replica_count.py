@@ -1,4 +1,4 @@
-"""The audit's questions to the other members: who holds what this node would give up, and how many copies there are."""
+"""Queries other members for the audit, to count replicas and to drop surplus blocks safely."""
 
 from __future__ import annotations
 
@@ -23,21 +23,21 @@ StandIn = Callable[[int], Stand]
 
 
 class GivenUp(NamedTuple):
-    """What came of surplus blocks."""
+    """The result of trying to drop surplus blocks."""
 
     done: set[Multihash]
-    """Those that went, and the branches that would have: they stay."""
+    """The blocks that were dropped, and the branches that qualified. Branches are never dropped."""
     lacking: dict[Multihash, set[str]]
-    """Of the others: ids of the owners that do not hold them, as far as is known."""
+    """For each remaining block, the ids of the owners that are not known to have it."""
 
 
 def give_up(
     local: LocalStore, cluster: Cluster, stand_in: StandIn, surplus: list[tuple[Live, Seen]]
 ) -> GivenUp:
-    """Drop the blocks that enough others hold.
+    """Drop the surplus blocks that enough other members hold.
 
-    Their copies are made young by the question, and ours goes only if nobody made it young since it was looked at. So
-    of two nodes that each rely on the other, at most one drops its copy.
+    The query renews the remote replicas, and the local one is deleted only if it has not been renewed since it was
+    listed. So if two nodes rely on each other, at most one drops its replica.
     """
     questions: dict[str, list[Multihash]] = collections.defaultdict(list)
     for live, _ in surplus:
@@ -79,18 +79,18 @@ def _ask_who_holds(
 
 
 class Counted(NamedTuple):
-    """The copies of the blocks that this node is in charge of, by part of the digest space."""
+    """Replica statistics of the blocks that this node is responsible for, by part of the digest space."""
 
     figures: dict[int, Figures]
     lost: list[Live]
     shards: dict[int, str]
-    """How each shard is of which there are any (`core/stats.py`)."""
+    """The replication state of each shard that has such blocks (`core/stats.py`)."""
     repairable: set[int]
-    """The parts with blocks that lack a replica for which there is a node."""
+    """The parts with under-replicated blocks for which another node is available."""
 
 
 def count(cluster: Cluster, stand_in: StandIn, counted: Iterable[Alike]) -> Counted:
-    """How many reachable copies each block has: the owners are asked, and everybody where that is too few."""
+    """Count each block's reachable replicas. Asks the owners first, and all members about blocks with too few."""
     groups = [(stand_in(shard_of(lives[0].block)), lives, is_here) for lives, is_here in counted]
     questions: dict[str, list[Multihash]] = collections.defaultdict(list)
     for stand, lives, _ in groups:
@@ -113,7 +113,7 @@ def count(cluster: Cluster, stand_in: StandIn, counted: Iterable[Alike]) -> Coun
 
 
 def only_here(cluster: Cluster, lives: Iterable[Live]) -> list[Live]:
-    """Those of the blocks here that no other member says to hold: likely holders are asked first, then everybody."""
+    """Return the local blocks that no other member reports having. Asks likely holders first, then all members."""
     left = {live.block: live for live in lives}
     questions: dict[str, list[Multihash]] = collections.defaultdict(list)
     for block, live in left.items():
@@ -128,7 +128,7 @@ def only_here(cluster: Cluster, lives: Iterable[Live]) -> list[Live]:
 
 
 def _add_up(cluster: Cluster, questions: dict[str, list[Multihash]], copies: Counter[Multihash]) -> set[str]:
-    """Ask, and add to the copies; who did not answer."""
+    """Query members and add their replicas to `copies`. Returns the ids of those that did not respond."""
     answers = ask(cluster, "check", {id: blocks for id, blocks in questions.items() if blocks})
     for having in answers.having.values():
         copies.update(having)

@@ -1,4 +1,4 @@
-"""Fetches what this node should hold and does not: repair, moving in, and the healing of bad copies."""
+"""Fetches the blocks that this node should hold but does not: for repair, rebalancing, and corrupt replicas."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ from p2pfs.store.blocks.jobs import Taken
 log = logging.getLogger(__name__)
 
 AT_ONCE = 3
-"""Blocks fetched at once: enough to keep a network busy, few enough to leave it to users."""
+"""Concurrent fetches: enough to keep the network busy, few enough to leave capacity for clients."""
 BURST_S = 0.25
 IDLE_S = 5.0
 HEAL_AT_ONCE = 64
 RETRY_S = 2.0
 RETRY_MAX_S = 300.0
-"""A block that could not be fetched or kept is tried again after RETRY_S, then twice as long each time, up to this."""
+"""Limit of the exponential backoff, starting at RETRY_S, for a block that could not be fetched or stored."""
 
 
 class Repair:
-    """Works off the backlog at no more than `rate` bytes a second, and a little at once: a burst and AT_ONCE blocks."""
+    """Drains the resync queue at up to `rate` bytes per second, plus at most a burst and AT_ONCE blocks."""
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, rate: Callable[[], int],
         wanted: Callable[[Live], int], stays: Callable[[str], bool] = lambda id: True,
     ) -> None:
-        """`wanted`: how many copies of a block there should be, with the members there are.
+        """`wanted` returns a block's target replica count, given the current members.
 
-        `stays`: by a member's id, that it does not drain: what those hold goes with them.
+        `stays` returns whether a member id is not draining. Replicas on draining members do not count.
         """
         self.backlog = ResyncQueue()
         self.fetched_blocks = 0
@@ -53,32 +53,32 @@ class Repair:
         self._stays = stays
         self._pace = RateLimit(rate(), int(rate() * BURST_S))
         self._retries: dict[Multihash, tuple[float, float]] = {}
-        """Of blocks that could not be fetched: before when there is no use in it, and how long that was."""
+        """For each failed block, the earliest time to retry and the current backoff."""
         self._work = green.Event()
         self._healing: dict[Multihash, None] = {}
         self.on_unhealed: Callable[[], None] | None = None
-        """Called on the hub when a bad copy was not replaced: a comparison has to find it. Must not block."""
+        """Called on the hub when a corrupt replica was not replaced, so a comparison must find it. Must not block."""
         self._group = green.Group("repair")
 
     def start(self) -> None:
-        """Begin."""
+        """Start AT_ONCE workers."""
         for number in range(AT_ONCE):
             self._group.loop(f"worker-{number}", self._step)
 
     def stop(self) -> None:
-        """End; a block that is being written is waited for."""
+        """Stop the workers, waiting for any block that is being written."""
         self._group.close()
 
     def wake(self) -> None:
-        """There is something in the backlog."""
+        """Notify the workers that the queue has new blocks."""
         self._work.set()
 
     def forget_failures(self) -> None:
-        """Try everything again now: members came, there is room again, or somebody asks for it."""
+        """Reset all backoffs, because members joined, space was freed, or an audit was requested."""
         self._retries.clear()
 
     def heal(self, block: Multihash) -> None:
-        """This node's copy was bad and is in quarantine: get a good one, wanted by a pin or not."""
+        """Replace a corrupt replica that was quarantined, whether or not a pin references the block."""
         if len(self._healing) < HEAL_AT_ONCE:
             self._healing[block] = None
             self._work.set()
@@ -91,7 +91,7 @@ class Repair:
 
     @property
     def is_idle(self) -> bool:
-        """All that can be fetched for now is here."""
+        """Whether nothing is left that can be fetched now."""
         return self.backlog.is_idle and not self._healing
 
     def _step(self) -> float:
@@ -132,7 +132,7 @@ class Repair:
                     self._keep(live, cid, data)
         except errors.P2pfsError as error:
             log.info("not repaired yet: %s", error)
-            if isinstance(error, errors.Corrupt):  # it came, and was damaged
+            if isinstance(error, errors.Corrupt):  # the bytes were transferred, so they count against the rate
                 self._pace.reserve(time.monotonic(), live.size)
             self.backlog.set_aside(live, "failed")
             self._postpone(live.block)
@@ -146,14 +146,14 @@ class Repair:
         self._retries[block] = (time.monotonic() + pause_s, pause_s)
 
     def _is_displaced(self, live: Live, cid: CID) -> bool:
-        """There is no room here, and others hold all copies that there should be: nothing has to be fetched."""
+        """Return whether this disk is full and other nodes hold enough replicas, so that no fetch is needed."""
         if self._local.run(self._local.store.free_bytes) >= live.size:
             return False
         (holders,), _ = self._fetcher.holders([cid])
         return sum(map(self._stays, holders)) >= self._wanted(live)
 
     def _keep(self, live: Live, cid: CID, data: memoryview) -> None:
-        """Raises NoSpace when there is no room for it here, nor for enough copies elsewhere."""
+        """Store a fetched block. Raises NoSpace if it fits neither here nor on enough other nodes."""
         try:
             self._local.put(cid.multihash, data, is_verified=True)
         except errors.NoSpace as refusal:
@@ -171,7 +171,7 @@ class Repair:
         metrics.BYTES_REPAIRED.inc(length)
 
     def _displace(self, live: Live, cid: CID, data: memoryview, refusal: errors.NoSpace) -> bool:
-        """No room here: see to it that the next ranks have enough copies. True when they do."""
+        """Replicate a block that does not fit here to the next-ranked nodes. Returns whether it has enough replicas."""
         wanted = self._wanted(live)
         taken = Taken(cid.multihash, False, None, refusal)
         copies = self._replicator.put(cid, data, wanted, 1, lambda *_: None, taken)
@@ -184,7 +184,7 @@ class Repair:
                 length = self._fetcher.from_others(cid, view)
                 with view[:length] as data:
                     is_new = self._local.put(block, data, is_verified=True) is not None
-                if not is_new:  # a reader was faster, or the bad copy could not be moved: its length may be right
+                if not is_new:  # a reader was faster, or the corrupt file could not be moved: verify it
                     self._local.run(self._local.store.read, block, view)
             self._count(length)
             log.info("a good copy of %s is here again", cid)
@@ -193,7 +193,7 @@ class Repair:
             self._leave_to_comparison()
 
     def _rest(self) -> None:
-        """Wait until what came is paid for; what users do goes first. A search that finds nothing costs nothing."""
+        """Wait for the rate limit, which gives clients priority. Only bytes that were received count against it."""
         self._pace.set_rate(self._rate())
         while (wait_s := self._pace.reserve(time.monotonic(), 0)) > 0:
             green.sleep(wait_s)

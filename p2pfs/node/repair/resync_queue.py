@@ -1,4 +1,4 @@
-"""What this node should hold and does not: found by the audit part by part, worked off by the repair."""
+"""The queue of blocks that this node is missing. The audit fills it part by part, and `resync.py` drains it."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from p2pfs.core.repair.audit import Live
 from p2pfs.store.blocks.live_set import BUCKETS
 
 PARTS = BUCKETS
-"""Of the digest space, by the first byte: the buckets of `store.blocks.live_set`."""
+"""The digest space is divided into parts by the first byte. They match the partitions of `store.blocks.live_set`."""
 MOST = 50_000
-"""Blocks that are remembered one by one, about 15 MB; of more, only how many they are until those are done."""
+"""The most blocks to track individually, about 15 MB. Further blocks are only counted until these are done."""
 
 
 def part_of(block: Multihash) -> int:
-    """The part of the digest space that a block is in."""
+    """Return the part of the digest space that contains a block."""
     return digest_of(block)[0]
 
 
 class Amount(NamedTuple):
-    """So many blocks."""
+    """A number of blocks and their total size."""
 
     blocks: int = 0
     bytes: int = 0
 
     def plus(self, blocks: int, size: int) -> Amount:
-        """This, and so much more."""
+        """Return the sum of this amount and `blocks` blocks of `size` bytes in total."""
         return Amount(self.blocks + blocks, self.bytes + size)
 
 
@@ -36,10 +36,10 @@ NOTHING = Amount()
 
 
 class ResyncQueue:
-    """Blocks to fetch. Each is `todo` until it is here, or set aside: failed for now, or displaced for want of room.
+    """Blocks to fetch. Each stays queued until it is stored, or set aside as failed or displaced (the disk is full).
 
-    None waits for ever behind those that cannot be fetched: what was set aside gives its place in memory to others, the
-    next comparison begins where there was no place left (`in_turn`), and what waits keeps its place in the queue.
+    Unfetchable blocks cannot starve the others: blocks that were set aside give up their slots in memory, the next
+    comparison starts where the slots ran out (`in_turn`), and waiting blocks keep their position in the queue.
     """
 
     def __init__(self) -> None:
@@ -51,32 +51,32 @@ class ResyncQueue:
         self._queue: collections.OrderedDict[Multihash, None] = collections.OrderedDict()
         self._in_work: set[Multihash] = set()
         self.missing = NOTHING
-        """Not here, all of them."""
+        """All missing blocks, including those that are only counted."""
         self.displaced = NOTHING
-        """Of those, the ones that other ranks hold, because there is no room here."""
+        """The missing blocks that other nodes hold instead, because this disk is full."""
         self._first: Multihash = Multihash(bytes(34))
-        """From this block on places in memory are given, all around."""
+        """Slots in memory are assigned starting at this block, wrapping around."""
         self._next: Multihash | None = None
-        """The first after it that got none since."""
+        """The first block after `_first` that got no slot."""
 
     @property
     def is_idle(self) -> bool:
-        """There is nothing to try, and nothing being tried."""
+        """Whether no block is queued or being fetched."""
         return not self._queue and not self._in_work
 
     def is_missing_in(self, part: int) -> bool:
-        """Something in this part is not here, and not because there is no room: only other changes can help that."""
+        """Return whether a part has missing blocks other than displaced ones, which a retry cannot help."""
         return len(self._parts[part]) + self._beyond[part].blocks > self._displaced_in[part].blocks
 
     def in_turn(self, parts: Iterable[int]) -> list[int]:
-        """The order in which a comparison is to `replace` parts: it begins where the last one had no place left."""
+        """Return the order in which to `replace` parts, starting where the last comparison ran out of slots."""
         self._first, self._next = self._next or self._first, None
         return sorted(parts, key=lambda part: (part - part_of(self._first)) % PARTS)
 
     def replace(self, part: int, lives: Iterable[Live]) -> None:
-        """All that is missing in a part, in place of what was known of it."""
+        """Replace the set of missing blocks of a part."""
         before = self._parts[part].copy()
-        ranks = {block: 2 if block in self._set_aside else 0 for block in before}  # 1: not remembered so far
+        ranks = {block: 2 if block in self._set_aside else 0 for block in before}  # new blocks get rank 1
         for live in before.values():
             self._forget(live)
         beyond, displaced = self._beyond[part], self._displaced_in[part]
@@ -88,7 +88,7 @@ class ResyncQueue:
             self._queue.pop(block, None)
 
     def add(self, lives: Iterable[Live]) -> None:
-        """These are missing, too."""
+        """Add missing blocks, ignoring those that are already tracked."""
         for live in lives:
             part = part_of(live.block)
             if live.block in self._parts[part]:
@@ -102,14 +102,14 @@ class ResyncQueue:
             self._parts[part][live.block] = live
             self._remembered += 1
             if live.block not in self._in_work:
-                self._queue[live.block] = None  # where it was, if it still waits
+                self._queue[live.block] = None  # a block that is already queued keeps its position
 
     def _place(self, block: Multihash) -> tuple[bool, bytes]:
-        """Sorts blocks by their digests from `_first` on, all around."""
+        """Sort key that orders digests starting at `_first`, wrapping around."""
         return block[2:] < self._first[2:], block[2:]
 
     def _make_room(self) -> bool:
-        """Only count, from now on, one that was set aside: it would be tried again after the next comparison only."""
+        """Free the slot of a block that was set aside. It would not be retried before the next comparison anyway."""
         if not self._set_aside:
             return False
         block, _ = self._set_aside.popitem()
@@ -119,7 +119,7 @@ class ResyncQueue:
         return True
 
     def take(self) -> Live | None:
-        """The next to fetch, until `done` or `set_aside` is said of it; None when there is none."""
+        """Return the next block to fetch, or None. The caller must pass it to `done` or `set_aside`."""
         if not self._queue:
             return None
         block, _ = self._queue.popitem(last=False)
@@ -127,14 +127,14 @@ class ResyncQueue:
         return self._parts[part_of(block)][block]
 
     def done(self, live: Live) -> None:
-        """It is here now."""
+        """Remove a block that is now on this disk."""
         self._in_work.discard(live.block)
         known = self._parts[part_of(live.block)].get(live.block)
         if known is not None:
             self._forget(known)
 
     def set_aside(self, live: Live, why: str) -> None:
-        """It cannot be fetched before the next comparison: it `failed`, or is `displaced`."""
+        """Skip a block until the next comparison. `why` is `failed` or `displaced`."""
         self._in_work.discard(live.block)
         known = self._parts[part_of(live.block)].get(live.block)
         if known is not None and live.block not in self._set_aside:

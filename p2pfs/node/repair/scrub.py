@@ -1,8 +1,8 @@
-"""Scrub: every block of this disk is read and hashed again within `scrub_period`, and all at once when SCRUB asks.
+"""Scrub: rereads and verifies every block on this disk once per `scrub_period`, or immediately on a SCRUB request.
 
-One worker does both: it verifies the shard that `core.repair.scrub_schedule` names when it is due, block by block, one native job
-each, and breaks off when a run of all shards is wanted. `store.read` moves a bad copy to quarantine, and
-`LocalStore.on_corrupt` has it fetched again.
+One worker does both. It verifies the shard that `core.repair.scrub_schedule` says is due, with one native job per
+block, and interrupts that when a full run is requested. `store.read` quarantines a corrupt replica, and
+`LocalStore.on_corrupt` triggers its repair.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ log = logging.getLogger(__name__)
 
 SAVE_S = 30.0
 NAP_S = 60.0
-"""The longest sleep: a reloaded configuration takes effect after it."""
+"""The longest sleep, and so the longest delay until a reloaded configuration takes effect."""
 HEAL_S = 30.0
 HEAL_STEP_S = 0.5
 MAX_REMEMBERED = 65536
-"""Bad blocks of a run that are looked for at its end; of a disk with more, `healed_blocks` tells too few."""
+"""The most corrupt blocks that a run checks again at its end. With more, `healed_blocks` is too low."""
 
 
 class Run:
-    """One pass over all shards, as SCRUB asks for it."""
+    """One pass over all shards, requested by SCRUB."""
 
     def __init__(self) -> None:
         self.over = green.Event()
@@ -46,7 +46,7 @@ class Run:
         self.bytes = 0
         self.bad_blocks = 0
         self.healed_blocks = 0
-        """Bad ones that are here again."""
+        """The number of corrupt blocks that have been replaced."""
         self.bad: list[Multihash] = []
         self.failed_shards = 0
         self.error: errors.P2pfsError | None = None
@@ -54,14 +54,14 @@ class Run:
         self._seconds: float | None = None
 
     def progress(self) -> dict[str, Any]:
-        """How far it is: shards done and in all, and what was found."""
+        """Return the number of finished and total shards, and the counts so far."""
         return {
             "done": self.done, "total": SHARDS, "blocks": self.blocks, "bytes": self.bytes,
             "bad_blocks": self.bad_blocks,
         }
 
     def result(self) -> dict[str, Any]:
-        """What was found so far; `is_done` when that is all. Raises what kept it from reading everything."""
+        """Return the results so far, with `is_done` if they are final. Raises the error of a run that failed."""
         if self.error is not None and self.over.is_set():
             raise self.error
         seconds = time.monotonic() - self._started if self._seconds is None else self._seconds
@@ -71,27 +71,27 @@ class Run:
         }
 
     def note_failure(self, error: errors.P2pfsError) -> None:
-        """A shard could not be verified."""
+        """Record that a shard could not be verified."""
         self.failed_shards += 1
         self.error = type(error)(f"{self.failed_shards} of {SHARDS} shards could not be verified; the last: {error}")
 
     def end(self, error: errors.P2pfsError | None = None) -> None:
-        """Let those who wait go on."""
+        """Finish the run and wake its waiters."""
         self.error = error or self.error
         self._seconds = time.monotonic() - self._started
         self.over.set()
 
 
 class Scrub:
-    """The worker, what it has proven, and the run that is wanted now, if any."""
+    """The scrub worker, with the verification time of each shard and the requested run, if any."""
 
     def __init__(
         self, local: LocalStore, data_dir: Path, config: Callable[[], Config],
         metadata_checks: Sequence[Callable[[], object]] = (),
     ) -> None:
-        """Reads the file of `store.blocks.scrub_state`. `config()` is the configuration as it is now.
+        """Load the state saved by `store.blocks.scrub_state`. `config` returns the current configuration.
 
-        A run begins with the `metadata_checks`, each of which repairs what it finds.
+        A run starts with the `metadata_checks`, each of which repairs the damage that it finds.
         """
         self._metadata_checks = metadata_checks
         self._local = local
@@ -113,25 +113,25 @@ class Scrub:
         self._blocks = self._bytes = self._bad_blocks = 0
 
     def start(self) -> None:
-        """Begin to work in the background."""
+        """Start scrubbing in the background."""
         self._group.loop("worker", self._step)
 
     def stop(self) -> None:
-        """End it, a run too, and keep what was proven. Raises nothing when the disk is full."""
+        """Stop the worker and any run, and save the progress. Does not raise if the disk is full."""
         self._group.close()
         if self._run is not None:
             self._run.end(errors.Interrupted("the node stops; what was verified is kept"))
         self._save()
 
     def run_now(self) -> Run:
-        """Verify all shards from now on; a run that goes on already is joined."""
+        """Start verifying all shards, or return the run that is already in progress."""
         if self._run is None:
             self._run = Run()
             self._wake.set()
         return self._run
 
     def progress(self) -> dict[str, Any]:
-        """For STATUS: how old the oldest verification is, and what was found since the node began."""
+        """Return the age of the oldest verification and the counts since startup, for STATUS."""
         oldest_s = self.oldest_s()
         return {
             "oldest_s": None if oldest_s is None else round(oldest_s, 1),
@@ -142,7 +142,7 @@ class Scrub:
         }
 
     def oldest_s(self) -> float | None:
-        """No block was verified longer ago than this; None when that is unknown."""
+        """Return the age of the oldest verification, or None if it is unknown."""
         return self._schedule.oldest_s(_now())
 
     # --- the worker ----------------------------------------------------------------------------------
@@ -187,7 +187,7 @@ class Scrub:
                 self._run = None
 
     def _verify(self, shard: int, rate: int, run: Run | None) -> None:
-        """Read every block of a shard. It counts as verified when nothing came between but bad copies that went."""
+        """Read every block of a shard. It counts as verified if the only errors were blocks that got quarantined."""
         began = _now()
         self._schedule.begin(shard, began)
         self._pace.set_rate(rate)
@@ -215,10 +215,10 @@ class Scrub:
             run.note_failure(failure)
 
     def _read(self, block: Multihash, view: memoryview, run: Run | None) -> int:
-        """Verify a block; its length, 0 when it is bad or gone.
+        """Verify a block and return its length, or 0 if it is corrupt or gone.
 
-        Raises what says nothing about the block, and Corrupt when the bad copy could not be moved out of its place:
-        there it still counts as a copy, and no good one can be written.
+        Errors that say nothing about the block propagate. Raises Corrupt if a corrupt file could not be quarantined: it
+        then still counts as a replica, and prevents writing a good one.
         """
         try:
             length = self._local.read(block, view)
@@ -244,7 +244,7 @@ class Scrub:
         return length
 
     def _await_healing(self, bad: list[Multihash]) -> int:
-        """How many of these are here again; the others get some time for it."""
+        """Wait up to HEAL_S for these blocks to be replaced, and return how many were."""
         missing = bad
         end = time.monotonic() + HEAL_S
         while missing:
@@ -255,7 +255,7 @@ class Scrub:
             green.sleep(HEAL_STEP_S)
         return len(bad) - len(missing)
 
-    # --- what was proven -----------------------------------------------------------------------------
+    # --- saved progress ------------------------------------------------------------------------------
 
     def _save_at_times(self) -> None:
         if _now() - self._saved_at >= SAVE_S:
@@ -271,7 +271,7 @@ class Scrub:
             self._local.run(scrub_state.save, self._data_dir, begun, int(wall))
             self._save_failed = False
         except errors.P2pfsError as error:
-            # Losing it costs repeated work only, so a full disk does not stop the worker.
+            # Losing the state only causes repeated work, so a full disk does not stop the worker.
             self._is_unsaved = True
             if not self._save_failed:
                 log.warning("what was scrubbed is not remembered on disk for now: %s", error)
@@ -279,5 +279,5 @@ class Scrub:
 
 
 def _now() -> float:
-    # Nobody sets this clock, and it counts while the machine sleeps.
+    # This clock cannot be set, and keeps advancing while the machine is suspended.
     return time.clock_gettime(time.CLOCK_BOOTTIME)

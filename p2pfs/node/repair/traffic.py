@@ -1,4 +1,4 @@
-"""Notes what clients store and read, some seconds at a time, and remembers an hour of it."""
+"""Samples client read and write traffic every few seconds, and keeps one hour of history."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ WIDTH = len(Traffic._fields)
 
 
 class TrafficLog:
-    """A ring of numbers, filled from the metrics: some 14 KB, whatever happens."""
+    """A ring buffer of samples taken from the metrics, with a fixed size of about 14 KB."""
 
     def __init__(self) -> None:
         self._steps = array("q", bytes(8 * STEPS * WIDTH))
@@ -22,11 +22,11 @@ class TrafficLog:
         self._group = green.Group("traffic")
 
     def start(self) -> None:
-        """Begin to note."""
+        """Start taking a sample every STEP_S seconds."""
         self._group.loop("note", self._note, first_s=STEP_S)
 
     def stop(self) -> None:
-        """Note no more."""
+        """Stop sampling."""
         self._group.close()
 
     def _note(self) -> float:
@@ -38,7 +38,7 @@ class TrafficLog:
         return STEP_S
 
     def hour(self) -> list[Traffic]:
-        """The steps that were noted, the oldest first."""
+        """Return the recorded samples, oldest first."""
         return [
             Traffic(*self._steps[number % STEPS * WIDTH :][:WIDTH])
             for number in range(max(0, self._count - STEPS), self._count)
