@@ -1,1 +1,1 @@
-"""Blocks and files in and out, of this disk and of the others."""
+"""The data path: writes and reads blocks and files, on the local disk and on other nodes."""

@@ -1,15 +1,15 @@
-"""The memory for blocks in flight: a fixed number of buffers, each of the size of the largest block.
+"""Buffer pools that bound the memory for blocks in flight. Every buffer has the size of the largest block.
 
-So memory is bounded, whatever a node is asked for: whoever wants to hold a block takes a buffer first, and waits for
-one when all are taken. Three pools keep those apart who would otherwise wait for each other in a circle, or for
-somebody who takes his time (docs/RUNTIME.md); the audit, the scrub and branches have a few buffers of their own:
+Code must take a buffer before it holds a block, and waits if none is free. Three separate pools prevent deadlocks, and
+keep slow clients from stalling other work (docs/RUNTIME.md):
 
-own    what this node does at its own pace; it may wait for peers while it holds a buffer
-serve  answering peers; it only ever waits for its own disk
-paced  streams whose pace a client sets: it may hold a buffer for as long as its reader pauses
+- `own` is for work at this node's own pace, which may wait for peers while it holds a buffer.
+- `serve` is for requests from peers, which only ever wait for the local disk.
+- `paced` is for streams paced by a client, which hold a buffer for as long as the client pauses.
 
-Who delivers in order waits for a buffer only while it holds none. A hedge is left out when no buffer is free. Nobody
-gives a buffer back while a greenlet or a thread may still read it.
+The audit, the scrub and branch reads have a few buffers of their own. A reader that delivers in order waits for a
+buffer only while it holds none. A hedged request is skipped if no buffer is free. A buffer must not be returned while a
+greenlet or thread may still read it.
 """
 
 from __future__ import annotations
@@ -27,30 +27,30 @@ from p2pfs.core.protocol import wire
 from p2pfs.store.blocks import direct_io
 
 SMALL = wire.MAX_SMALL
-"""Blocks up to this size need no buffer of a pool: they are ordinary bytes, counted by a `BufferBudget`."""
+"""Blocks up to this size need no pool buffer. They are ordinary bytes, limited by a `BufferBudget`."""
 WANT_S = 1.0
-"""How often who waits for a buffer asks those to let go who could."""
+"""How often a waiter asks the holders to release buffers that they can spare."""
 
 
 Check = Callable[[], None]
 
 
 class Buffers:
-    """Where buffers come from and go to: a pool, or the portion of it that one party has."""
+    """A source of buffers: a pool, or one party's portion of it."""
 
     def take(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
-        """A buffer; give it back with `give`. Raises Busy when none became free within `wait_s`.
+        """Take a buffer, to be returned with `give`. Raises Busy if none becomes free within `wait_s`.
 
-        `check` is called from time to time meanwhile; it may raise.
+        `check` is called periodically during the wait, and may raise.
         """
         raise NotImplementedError
 
     def give(self, view: memoryview) -> None:
-        """Take a buffer back. The caller must not touch it, or any slice of it, again."""
+        """Return a buffer. The caller must not use it, or any slice of it, afterwards."""
         raise NotImplementedError
 
     def try_take(self) -> memoryview | None:
-        """A buffer, or None when all are taken or somebody waits for one."""
+        """Take a buffer without waiting. Returns None if all are in use or another caller is waiting."""
         try:
             return self.take(wait_s=0)
         except errors.Busy:
@@ -58,7 +58,7 @@ class Buffers:
 
     @contextlib.contextmanager
     def buffer(self, wait_s: float = 60.0) -> Iterator[memoryview]:
-        """A buffer for the length of a `with` block."""
+        """Hold a buffer for the duration of a `with` block."""
         view = self.take(wait_s)
         try:
             yield view
@@ -67,19 +67,19 @@ class Buffers:
 
 
 class Turns(Buffers):
-    """Buffers of which there are so many at most: first come, first served."""
+    """A limited number of buffers, handed out in FIFO order."""
 
     def __init__(self, most: int) -> None:
         self._available = most
         self._waiting: collections.deque[green.Event] = collections.deque()
         self._moved = 0.0
-        """When the last one became free, on the monotonic clock."""
+        """When a buffer was last released, on the monotonic clock."""
 
     def _want(self) -> None:
-        """Called on the hub from time to time while somebody waits; must not block."""
+        """Called periodically on the hub while a caller is waiting. Must not block."""
 
     def _enter(self, wait_s: float, check: Check) -> bool:
-        """Take one, or wait until one is handed over; True when it is ours."""
+        """Acquire a slot, waiting for one if necessary. Returns False on timeout."""
         if self._available and not self._waiting:
             self._available -= 1
             return True
@@ -104,8 +104,8 @@ class Turns(Buffers):
                 self._waiting.remove(turn)
 
     def _leave(self) -> None:
-        # To who waits longest: if it only became free, whoever gave it would take it again before the other one
-        # runs, and a slow reader could so keep all buffers for ever.
+        # Hand the slot directly to the longest waiter. Otherwise the releasing greenlet could take it again before the
+        # waiter runs, and a slow reader could hold all buffers forever.
         self._moved = time.monotonic()
         if self._waiting:
             self._waiting.popleft().set()
@@ -114,7 +114,7 @@ class Turns(Buffers):
 
 
 class BufferPool(Turns):
-    """At most `count` buffers of 2 MiB; each takes its memory when it is first used."""
+    """At most `count` buffers of 2 MiB, each allocated on first use."""
 
     def __init__(self, name: str, total_bytes: int) -> None:
         self.name = name
@@ -123,10 +123,10 @@ class BufferPool(Turns):
         self._free: list[mmap.mmap] = []
         self._portions: weakref.WeakValueDictionary[str, Portion] = weakref.WeakValueDictionary()
         self.on_want: Callable[[Buffers], None] | None = None
-        """Called on the hub while somebody waits for a buffer of that portion, or of this pool; must not block."""
+        """Called on the hub with the portion or pool that a caller is waiting for. Must not block."""
 
     def of(self, whose: str | None) -> Buffers:
-        """The pool for one party: it has a half at most, whatever it does on all its connections. None: no limit."""
+        """Return one party's portion: at most half the pool, across all its connections. None means no limit."""
         if whose is None:
             return self
         portion = self._portions.get(whose)
@@ -157,12 +157,12 @@ class BufferPool(Turns):
 
     @property
     def in_use(self) -> int:
-        """Buffers that somebody holds."""
+        """The number of buffers currently held."""
         return self.count - self._available
 
 
 class Portion(Turns):
-    """A part of a pool; who has all of it waits until it has less."""
+    """One party's share of a pool. A party at its limit waits until it has returned a buffer."""
 
     def __init__(self, pool: BufferPool, most: int) -> None:
         super().__init__(most)
@@ -190,7 +190,7 @@ class Portion(Turns):
 
 
 class BufferBudget:
-    """For so many things at once, which are so big together; one alone may be bigger. First come, first served."""
+    """Limits the number and total size of items in flight, in FIFO order. A single item may exceed the size limit."""
 
     def __init__(self, count: int, size: int) -> None:
         self._count = count
@@ -199,7 +199,7 @@ class BufferBudget:
         self._waiting: collections.deque[tuple[int, green.Event]] = collections.deque()
 
     def enter(self, size: int) -> None:
-        """Wait until there is room for one more, and take it. Whatever has some ends by a deadline of its own."""
+        """Wait for capacity and reserve it. There is no timeout, because every holder has its own deadline."""
         turn = size, green.Event()
         self._waiting.append(turn)
         self._admit()
@@ -220,12 +220,12 @@ class BufferBudget:
             turn.set()
 
     def open(self) -> None:
-        """Let everybody in, from now on: what waited for room has something else to do."""
+        """Lift the limits permanently, to wake waiters that have something else to do, such as handling a failure."""
         self._count = self._size = self._most = sys.maxsize
         self._admit()
 
     def leave(self, size: int) -> None:
-        """Give its room back."""
+        """Release the capacity that `enter` reserved."""
         self._count += 1
         self._size += size
         self._admit()

@@ -1,4 +1,4 @@
-"""A file or a stream is cut into the leaves of a `FileIngest`."""
+"""Splits a file or stream into chunks, which become the leaves of a `FileIngest`."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from p2pfs.tree import Unread, hides_bytes, is_same, read_steadily
 
 
 def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:
-    """All leaves of an open regular file.
+    """Add all leaves of an open regular file.
 
-    Raises Refused for anything else, when it changes meanwhile, and when its size is not known. `path` is what it is
-    called in what is stored, for messages.
+    Raises Refused if it is not a regular file, changes during the read, or has an unknown size. `path` is its name in
+    the stored tree, for error messages.
     """
     before = os.fstat(fd)
     _add_bytes(file, fd, path, before.st_size)
@@ -32,10 +32,12 @@ def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:
 def add_live_descriptor(
     new_file: Callable[[os.stat_result], FileIngest], fd: int, path: bytes
 ) -> tuple[Link, str | None, bool]:
-    """As `add_descriptor`, of a file that others may write to: its link, its SHA-256, and whether it was ever so.
+    """Like `add_descriptor`, for a file that others may be writing.
 
-    `new_file` begins it, given what the system said of it before. Raises Unread when it cannot be read, also not at the
-    second try: it may have been cut off in the middle.
+    Returns its link, its SHA-256, and whether the stored bytes were all in the file at the same time.
+
+    `new_file` creates the ingest from the file's stat result before the read. An unreadable file is tried twice,
+    because it may have been truncated during the read. Then Unread is raised.
     """
     file: FileIngest | None = None
     found = os.fstat(fd)
@@ -66,13 +68,13 @@ def add_live_descriptor(
 
 
 def _add_bytes(file: FileIngest, fd: int, path: bytes, size: int) -> None:
-    """So many bytes of a regular file, once they are placed."""
+    """Add `size` bytes of a regular file, and wait until they are stored."""
     profile = file.ingest.profile
     file.read_here = metrics.traffic("local", "STORE")
     found = os.fstat(fd)
     if not stat.S_ISREG(found.st_mode):
         raise errors.Refused(f"{show(path)} is no regular file; send what it gives as a stream")
-    # A native job: a file system that goes to the network for an empty file would hold up everybody.
+    # Use a native thread: a network file system may block even on an empty file, which would stall the hub.
     if not size and file.ingest.local.run(_hides_bytes, fd, path):
         raise Unread(f"the system says that {show(path)} is empty, and it is not; send it as a stream")
     if profile.is_fixed or size <= profile.min_leaf_bytes:
@@ -103,10 +105,10 @@ def _add_fixed(file: FileIngest, fd: int, size: int, is_sparse: bool) -> None:
 
 
 def _add_by_content(file: FileIngest, fd: int, size: int) -> None:
-    """A buffer is filled and searched for cuts in one native job, and then is that of the leaf at its start.
+    """Chunk by content. One native job fills a buffer and finds its boundaries; the first leaf then keeps that buffer.
 
-    The other leaves that were found in it are read again, each in its own job as those of a fixed size are: that costs
-    a copy from the page cache, and all of them are hashed and written side by side while the next window is searched.
+    The other leaves in the window are read again, each in its own job like fixed-size leaves. This costs a copy from
+    the page cache, but lets them be hashed and written in parallel while the next window is scanned.
     """
     ingest = file.ingest
     cutter = Cutter(ingest.profile)
@@ -131,9 +133,9 @@ def _add_by_content(file: FileIngest, fd: int, size: int) -> None:
 
 
 def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffers) -> None:
-    """All leaves of a stream; `read` puts some bytes into a view and returns how many, 0 at the end.
+    """Add all leaves of a stream. `read` fills part of a view and returns the byte count, or 0 at the end.
 
-    What arrives gathers in a buffer of those whose pace a client sets; only a whole leaf takes one of ours.
+    Incoming data accumulates in a buffer from `paced`. Only a complete leaf takes one of the ingest's buffers.
     """
     ingest = file.ingest
     cutter = Cutter(ingest.profile)
@@ -153,7 +155,7 @@ def add_stream(file: FileIngest, read: Callable[[memoryview], int], paced: Buffe
             for length in cuts(view[:filled], is_end):
                 leaf = ingest.buffer()
                 if length == filled:
-                    leaf, view = view, leaf  # the pools exchange a buffer, which saves the copy
+                    leaf, view = view, leaf  # the pools swap buffers, which avoids a copy
                 else:
                     leaf[:length] = view[done : done + length]
                 file.add(leaf, length)

@@ -1,4 +1,4 @@
-"""Get a block from wherever it is: this disk, its owners, anybody. Whatever comes back was verified."""
+"""Fetches a verified block from the local disk, from its owners, or from any other member that has it."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from p2pfs.node.transfer.local_store import LocalStore
 log = logging.getLogger(__name__)
 
 CACHE_BYTES = 4 * 1024 * 1024
-"""Branches kept in memory: those of some tens of GiB of files."""
+"""Size of the in-memory branch cache, enough for the branches of a few tens of GiB of files."""
 BRANCH_BUFFERS = 4
 
 
 class Fetcher:
-    """Blocks from this disk or from peers.
+    """Reads blocks from the local disk or from peers.
 
-    Branches have buffers of their own: they are wanted in the middle of reading, by somebody who holds leaves.
+    Branches have their own buffers, because a reader needs them while it already holds buffers for leaves.
     """
 
     def __init__(self, local: LocalStore, cluster: Cluster, buffers: BufferPool, copies: Callable[[], int]) -> None:
@@ -40,9 +40,9 @@ class Fetcher:
         self._cached_bytes = 0
 
     def block(self, cid: CID, view: memoryview) -> int:
-        """The block's bytes into the buffer (2 MiB); returns their number.
+        """Read a block into a 2 MiB buffer and return its length.
 
-        Raises NotFound (who was asked), Corrupt (only damaged copies), DeadlinePassed.
+        Raises NotFound (saying which members were asked), Corrupt (all replicas are damaged), DeadlinePassed.
         """
         if cid.is_identity:
             data = multihash.digest_of(cid.multihash)
@@ -59,11 +59,11 @@ class Fetcher:
             return length
 
     def from_others(self, cid: CID, view: memoryview) -> int:
-        """As `block`, without a look at this disk."""
+        """Like `block`, but skips the local disk."""
         return self._from_peers(cid, view, was_here=False)
 
     def branch(self, cid: CID) -> bytes:
-        """A branch, from a small cache or as `block`. One that came from a peer is kept on this disk."""
+        """Return a branch from the cache, or read it like `block`. A branch fetched from a peer is stored locally."""
         cached = self._branches.get(cid.multihash)
         if cached is not None:
             self._branches.move_to_end(cid.multihash)
@@ -91,19 +91,21 @@ class Fetcher:
 
     def _keep(self, cid: CID, data: memoryview) -> None:
         if self._local.store.needs_count:
-            return  # who reads does not wait for that; the audit makes this copy
+            return  # do not make a reader wait for the recount; the audit creates this replica
         try:
             self._local.put(cid.multihash, data, is_verified=True)
         except errors.NoSpace as error:
             log.info("a fetched block is not kept here: %s", error)
 
     def _from_peers(self, cid: CID, view: memoryview, was_here: bool) -> int:
-        return HedgedRead(self._local, self._cluster, self._buffers, self._copies(), cid).run(self._group, view, was_here)
+        return HedgedRead(self._local, self._cluster, self._buffers, self._copies(), cid).run(
+            self._group, view, was_here
+        )
 
     def holders(self, cids: list[CID], mode: str = "check") -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
-        """For each of up to HAVE_BATCH blocks the ids of all members that say to have it; and who did not answer.
+        """Return the ids of the members that have each of up to HAVE_BATCH blocks, and the errors of those that failed.
 
-        With `mode` "renew" the blocks are made young wherever they are.
+        With `mode` "renew", the lease of every replica is renewed.
         """
         found: list[set[str]] = [set() for _ in cids]
         silent: dict[str, errors.P2pfsError] = {}
@@ -127,5 +129,5 @@ class Fetcher:
         return found, silent
 
     def close(self) -> None:
-        """End what is still running."""
+        """Cancel all running requests."""
         self._group.close()

@@ -1,4 +1,4 @@
-"""Who has which of many blocks: HAVE to several members at once, each asked for its own."""
+"""Asks several members in parallel which blocks they have, using HAVE with a separate list for each."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.peer import HAVE_BATCH
 
 ASK_S = 60.0
-"""Deadline of all questions together."""
+"""The overall deadline for all requests."""
 
 
 class HaveResponses(NamedTuple):
-    """What came back."""
+    """The results of `ask`, by member id."""
 
     having: dict[str, set[Multihash]]
-    """The blocks that a member says to have, of those that it was asked for."""
+    """Which of the requested blocks each member reports having."""
     silent: dict[str, errors.P2pfsError]
-    """Who did not answer all its questions, and why."""
+    """The error of each member that did not answer all its requests."""
 
 
 def ask(cluster: Cluster, mode: str, questions: Mapping[str, Sequence[Multihash]]) -> HaveResponses:
-    """Ask each member (by id) for its blocks; `mode` is that of HAVE. A member that fails is silent, no error."""
+    """Ask each member (by id) about its list of blocks, in HAVE's `mode`. Failures are returned, not raised."""
     answers = HaveResponses({}, {id: errors.DeadlinePassed(f"no answer within {ASK_S:g} s") for id in questions})
 
     def ask_one(id: str, blocks: Sequence[Multihash]) -> None:

@@ -1,4 +1,4 @@
-"""The hunt for one block among the peers: owners first, a slow one hedged, at last whoever says to have it."""
+"""Reads one block from peers: tries the owners first, hedges slow requests, and finally asks all members."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 
 BLOCK_S = Limits().whole_body_s(MAX_BLOCK)
-"""Deadline of one block, whatever happens: long, for a slow link. Who sends nothing is given up within seconds."""
+"""The overall deadline for one block, long enough for a slow link. A peer that sends nothing times out in seconds."""
 SEARCH_S = 20.0
-"""Deadline of asking everybody."""
+"""The deadline for asking all members."""
 SEARCH_AT_ONCE = 16
 HEDGE_MIN_S = 0.2
-"""A second holder is asked when the first needs longer than this, and longer than 4 times its usual ..."""
+"""A hedged request starts once the first takes longer than this, and longer than 4 times the peer's usual latency."""
 HEDGE_MAX_S = 1.5
-"""... and in any case after this."""
+"""A hedged request starts after this time at the latest."""
 
 Attempt = tuple[memoryview, int]
 """The buffer that an attempt used, and the length of the verified block in it."""
 
 
 class HedgedRead:
-    """One block, sought until somebody gives it.
+    """The read of one block, which tries peers until one delivers it.
 
-    The caller's buffer serves the attempts one after the other; a hedge, which runs beside a slow attempt, needs a
-    buffer more and is left out when none is free: nobody waits for memory while holding some.
+    Sequential attempts reuse the caller's buffer. A hedge runs alongside a slow attempt and needs another buffer. It is
+    skipped if none is free, so that a read never waits for memory while holding some.
     """
 
     def __init__(self, local: LocalStore, cluster: Cluster, buffers: BufferPool, copies: int, cid: CID) -> None:
@@ -44,20 +44,20 @@ class HedgedRead:
         self._copies = copies
         self._cid = cid
         self._asked: dict[str, errors.P2pfsError | None] = {}
-        """Everybody who was asked, and what came of it."""
+        """Every member that was asked, with its error, if any."""
         self._spare: list[memoryview] = []
         self._extra: list[memoryview] = []
         self._usual_s = 0.0
         self._pending: dict[Peer, float] = {}
-        """Who was asked for the block and has neither sent nor refused it, and when that was."""
+        """The start time of each request that has neither delivered the block nor failed."""
         self._search: Search | None = None
         self._is_waiting = False
-        """An attempt waits for the search to find somebody."""
+        """Whether an attempt is waiting for the search to find a holder."""
 
     def run(self, group: green.Group, view: memoryview, was_here: bool) -> int:
-        """The block into the view, verified; its length. `was_here`: this node's own copy was just found damaged.
+        """Read the verified block into `view` and return its length. `was_here` means the local replica was corrupt.
 
-        Raises NotFound, Corrupt (there are only damaged copies), DeadlinePassed.
+        Raises NotFound, Corrupt (all replicas are damaged), DeadlinePassed.
         """
         self._spare = [view]
         try:
@@ -68,7 +68,7 @@ class HedgedRead:
                 if time.monotonic() - begun >= HEDGE_MIN_S:
                     peer.lost_to_a_hedge()
             return length
-        except errors.NotFound:  # the last attempt came to nothing, or there was nobody for a first one
+        except errors.NotFound:  # the last attempt failed, or there was no peer to try
             raise self._nobody(was_here) from None
         finally:
             if self._search is not None:
@@ -77,7 +77,7 @@ class HedgedRead:
                 self._buffers.give(buffer)
 
     def _attempts(self, group: green.Group) -> Iterator[Callable[[], Attempt] | None]:
-        """Attempts in the order of their promise; None while there is no buffer for one more."""
+        """Yield attempts, the most promising first. Yields None while no further attempt can start."""
         owners = self._cluster.owner_peers(self._cid.shard, self._copies)
         for number in range(len(owners)):
             while not self._has_buffer():
@@ -97,7 +97,7 @@ class HedgedRead:
                 yield functools.partial(self._attempt, self._spare.pop(), None)
 
     def _has_buffer(self) -> bool:
-        """Is there one for another attempt? A buffer that a failed attempt left, or one more if any is free."""
+        """Return whether a buffer is available: one left by a failed attempt, or a free one from the pool."""
         if not self._spare and (extra := self._buffers.try_take()) is not None:
             self._extra.append(extra)
             self._spare.append(extra)
@@ -107,11 +107,11 @@ class HedgedRead:
         return min(HEDGE_MAX_S, max(HEDGE_MIN_S, 4 * self._usual_s))
 
     def _attempt(self, buffer: memoryview, peer: Peer | None) -> Attempt:
-        """Get it from this peer, or from the next one that the search finds."""
+        """Fetch the block from `peer` or, without one, from the next holder that the search finds."""
         try:
             return buffer, self._get(peer, buffer) if peer else self._get_found(buffer)
         except errors.P2pfsError as error:
-            # What one attempt met, a deadline say, is not what the hunt comes to: that is `_nobody`'s to tell.
+            # One attempt's error, such as a timeout, is not the result of the read. `_nobody` builds that error.
             self._spare.append(buffer)
             raise errors.NotFound(str(error)) from None
 
@@ -132,7 +132,7 @@ class HedgedRead:
         self._pending[peer] = time.monotonic()
         try:
             length = peer.get_block(self._cid, buffer)
-            self._pending.pop(peer, None)  # it may be asked twice at once: by rank, and because it was found
+            self._pending.pop(peer, None)  # a peer may be asked twice at once: as an owner and as a search result
             if self._is_right(buffer, length):
                 return length
             length = peer.get_block(self._cid, buffer, is_doubted=True)
@@ -151,7 +151,7 @@ class HedgedRead:
             return self._local.run(multihash.matches, self._cid.multihash, data)
 
     def _nobody(self, was_here: bool) -> errors.P2pfsError:
-        """The error that tells how hard we looked."""
+        """Build the final error, which says which members were asked and how they responded."""
         cluster, asked = self._cluster, self._asked
         lacking = [id for id, error in asked.items() if isinstance(error, errors.NotFound)]
         damaged = [id for id, error in asked.items() if isinstance(error, errors.Corrupt)]
@@ -169,7 +169,7 @@ class HedgedRead:
 
 
 class Search:
-    """The question to everybody who was not asked yet, some at a time, until the hunt is over."""
+    """Sends HAVE to all members that were not asked yet, a few at a time, until the read ends."""
 
     def __init__(
         self, cluster: Cluster, cid: CID, asked: dict[str, errors.P2pfsError | None], group: green.Group
@@ -182,7 +182,7 @@ class Search:
         self._end = time.monotonic() + SEARCH_S
         self._open = [peer for peer in cluster.live_peers() if peer.member.id not in asked]
         self._questions = len(self._open)
-        """Not answered yet."""
+        """The number of members that have not responded yet."""
         self._ask_next(SEARCH_AT_ONCE)
 
     def _ask_next(self, count: int) -> None:
@@ -206,11 +206,11 @@ class Search:
 
     @property
     def is_over(self) -> bool:
-        """Nobody is left who has it, or may still say so."""
+        """Whether no untried holder is left, and no further response is expected."""
         return not self._found and (not self._questions or time.monotonic() > self._end)
 
     def next(self) -> Peer:
-        """The cheapest of those that say to have it and were not tried. Raises NotFound."""
+        """Wait for untried holders, and return the cheapest. Raises NotFound."""
         while not self._found:
             if self.is_over:
                 raise errors.NotFound("nobody has it")
@@ -221,6 +221,6 @@ class Search:
         return best
 
     def close(self) -> None:
-        """Ask nobody any more. Those that were asked may answer: who is cut off costs a new connection."""
+        """Send no more requests. Pending ones may finish, because cancelling one would cost a new connection."""
         self._questions -= len(self._open)
         self._open = []

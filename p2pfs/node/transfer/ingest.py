@@ -1,6 +1,6 @@
-"""STORE and IMPORT: bytes come in, leaves and branches go to their owners, a root comes out.
+"""The write path of STORE and IMPORT: turns incoming data into blocks, replicates them, and produces a root.
 
-Files come leaf by leaf (`cutting.py`, `leaves.py`); small ones, directories and links in one go each.
+Large files arrive leaf by leaf (`chunking.py`, `leaves.py`). Small files, directories and symlinks arrive whole.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
 from p2pfs.store.blocks.jobs import Taken
 
 REMEMBERED = 65536
-"""How many new blocks a store remembers, to take them back if it fails for want of room (64 GiB of leaves)."""
+"""New blocks that a store remembers per node, to roll them back if it runs out of space (64 GiB of leaves)."""
 TAKE_BACK_WAIT_S = 60.0
 
 
 class Ingest(Work):
-    """One STORE or IMPORT in progress. Not visible to anybody before its pin is made, which is the caller's job."""
+    """One STORE or IMPORT in progress. It stays invisible until the caller creates its pin."""
 
     def __init__(
         self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,
         wanted: int, quorum: Callable[[], int], is_dry: bool = False, renew_s: Callable[[], float] = lambda: MAX_S,
         expected: Expectation | None = None,
     ) -> None:
-        """`quorum`: that of a store which begins now; `renew_s`: how often what was placed is made young again."""
+        """`quorum` returns the current write quorum. `renew_s` returns the interval for renewing the blocks' leases."""
         super().__init__()
         self.local = local
         self.buffers = buffers
@@ -54,21 +54,23 @@ class Ingest(Work):
         self._quorum_now = quorum
         self._is_dry = is_dry
         self._is_mine: Callable[[bytes], bool] = (lambda _: False) if is_dry else replicator.is_mine(wanted)
-        """Should this node hold a block?"""
+        """Returns whether this node should hold a block."""
         self._group = green.Group("ingest", self.fail)
         self._small = SmallWriteBatcher(self.spawn, self._place_together)
         self._written: dict[str, list[tuple[CID, int]]] = {}
         self._is_kept = False
         self._sources: list[int] = []
         self.left_out: list[dict[str, str]] = []
-        """What a client is told of files that are not stored as they should be: the fields of `core.file_selection.LeftOut`."""
+        """Files that were not stored as requested, for the client. Each has the fields of
+        `core.file_selection.LeftOut`.
+        """
         self._expected = expected or Expectation()
         self._renewal = replicator.renewal(wanted, renew_s, self.fail)
 
-    # --- its greenlets -------------------------------------------------------------------------------
+    # --- greenlets -----------------------------------------------------------------------------------
 
     def spawn(self, name: str, fn: Callable[..., Any], *args: Any) -> None:
-        """Run part of the work; its P2pfsError becomes the error of the whole, without noise in the log."""
+        """Run part of the work in a greenlet. Its P2pfsError fails the whole ingest without being logged."""
         self._group.spawn(name, self._quietly, fn, args)
 
     def _quietly(self, fn: Callable[..., Any], args: tuple[Any, ...]) -> None:
@@ -78,23 +80,23 @@ class Ingest(Work):
             self.fail("ingest", error)
 
     def fail(self, name: str, error: BaseException) -> None:
-        """See `Work.fail`. Who waits for room finds out at once."""
+        """Record the error as `Work.fail` does, and wake the greenlets that wait for capacity."""
         super().fail(name, error)
         self._small.room.open()
 
     def buffer(self) -> memoryview:
-        """A buffer for a block, once one is free; give it back to `buffers`. Raises the first error meanwhile."""
+        """Wait for a block buffer, which the caller returns to `buffers`. Raises the ingest's first error."""
         self.check()
         return self.buffers.take(check=self.check)
 
     def await_turn(self, turn: green.Event) -> None:
-        """Wait for another part of the work, which ends by deadlines of its own. Raises the first error."""
+        """Wait for another part of the work, which has its own deadlines. Raises the ingest's first error."""
         while not turn.wait(1.0):
             self.check()
         self.check()
 
     def join(self) -> None:
-        """Wait until all that was begun is done; raise the first error."""
+        """Wait until all started work has finished. Raises the ingest's first error."""
         while len(self._group):
             self._group.join(1.0)
             self.check()
@@ -103,25 +105,25 @@ class Ingest(Work):
     # --- blocks --------------------------------------------------------------------------------------
 
     def take(self, data: memoryview, source: tuple[int, int] | None = None) -> Taken:
-        """Name a leaf; this disk's part of it. With `source` = (descriptor, offset) it is read from there first."""
+        """Hash a leaf, and store it if it belongs here. With `source` = (descriptor, offset), read it first."""
         hash_code = self.profile.hash_code
         if source:
             return self.local.take_from(*source, data, hash_code, self._is_mine)
         return self.local.take(data, hash_code, self._is_mine)
 
     def place_leaf(self, data: memoryview, taken: Taken) -> CID:
-        """The other members' part of a leaf."""
+        """Replicate a leaf to the other members after `take`, and return its CID."""
         cid = CID(RAW, taken.block)
         self.place(cid, data, taken)
         return cid
 
     def place(self, cid: CID, data: memoryview, taken: Taken | None = None) -> None:
-        """Put one block where it belongs, and count it."""
+        """Replicate one block to its owners, and count it."""
         self.blocks += 1
         self.copy(cid, data, taken)
 
     def copy(self, cid: CID, data: memoryview, taken: Taken | None = None) -> None:
-        """As `place`, for a block that is counted already."""
+        """Like `place`, for a block that is already counted."""
         if self._is_dry:
             if not self._replicator.held([cid], self._renewal.wanted):
                 self._count_new(len(data))
@@ -149,7 +151,7 @@ class Ingest(Work):
         self.fewest_copies = min(self.fewest_copies, copies) if self.fewest_copies else copies
 
     def found(self, cid: CID, copies: int) -> None:
-        """A block that has these copies already is a part of it, too."""
+        """Include an existing block, which already has `copies` replicas, in this ingest."""
         self._renewal.note(cid)
         self._count_copies(copies)
 
@@ -158,10 +160,10 @@ class Ingest(Work):
         if len(written) < REMEMBERED:
             written.append((cid, token))
 
-    # --- what is small -------------------------------------------------------------------------------
+    # --- small blocks --------------------------------------------------------------------------------
 
     def _place_together(self, bundle: Sequence[SmallBlock]) -> list[CID]:
-        """As `place`, for many; their names."""
+        """Like `place`, for a batch of small blocks. Returns their CIDs."""
         self.check()
         cids = self.local.run(_names, bundle, self.profile.hash_code)
         self.blocks += len(cids)
@@ -185,7 +187,7 @@ class Ingest(Work):
         self.check()
 
     def place_branches(self, blocks: list[Block]) -> None:
-        """Put branches."""
+        """Start replicating branches in the background. Small ones are batched."""
         for block in blocks:
             if len(block.data) <= SMALL:
                 self._add(block.data, block.cid, lambda _: None)
@@ -199,13 +201,13 @@ class Ingest(Work):
             self._small.room.leave(len(block.data))
 
     def _begin(self, name: str, size: int, work: Callable[[], None]) -> None:
-        """Do something in a greenlet, once there is room for it beside what is small; `work` gives that back."""
+        """Run `work` in a greenlet once the small-block budget has `size` bytes free. `work` must release them."""
         self._small.room.enter(size)
         self.check()
         self.spawn(name, work)
 
     def small_file(self, data: bytes, done: Callable[[Link], None], attributes: bytes = b"") -> None:
-        """A file of one leaf of at most SMALL bytes; `done` gets its link, later."""
+        """Store a single-leaf file of at most SMALL bytes. `done` is called later with its link."""
         size = len(data)
         assert size <= min(SMALL, self.profile.min_leaf_bytes)
         self.bytes += size
@@ -218,66 +220,66 @@ class Ingest(Work):
             self._add(data, None, lambda leaf: done(Link(leaf, size, size)))
 
     def _describe(self, leaf: Link, attributes: bytes, done: Callable[[Link], None]) -> None:
-        """A file of one leaf with a root that has its attributes."""
+        """Wrap a single leaf in a root that holds the file's attributes."""
         layout = BalancedLayout(self.profile, attributes)
         layout.add(leaf)
         link, (root,) = layout.finish()
         self._add(root.data, root.cid, lambda _: done(link))
 
     def directory(self, entries: list[Entry], done: Callable[[Link], None], attributes: bytes = b"") -> None:
-        """A directory whose entries are all there; `done` gets its link, later."""
+        """Store a directory whose entries are complete. `done` is called later with its link."""
         self._begin("directory", 0, lambda: self._build(entries, done, attributes))
 
     def _build(self, entries: list[Entry], done: Callable[[Link], None], attributes: bytes) -> None:
         try:
-            # A big directory takes a while to encode: not on the hub.
+            # Encoding a large directory is slow, so keep it off the hub.
             link, blocks = self.local.run(_built, entries, self.profile, attributes)
         finally:
             self._small.room.leave(0)
-        self.place_branches(blocks)  # outside: they want room as well
+        self.place_branches(blocks)  # after the release above, because the branches need budget too
         done(link)
 
     def symlink(self, target: bytes, attributes: bytes = b"") -> Link:
-        """A symbolic link."""
+        """Store a symbolic link, and return the link to its block."""
         link, block = build_symlink(target, self.profile, attributes)
         self.place_branches([block])
         return link
 
-    # --- the end -------------------------------------------------------------------------------------
+    # --- finishing -----------------------------------------------------------------------------------
 
     def renew(self, mend: Callable[[CID], None]) -> None:
-        """Before a pin is made: if this took long, see to it that every block is there still, and young.
+        """Before pinning, check that every block of a long-running ingest still exists, and renew its lease.
 
-        What has too few copies by now is given to `mend`: also where members came meanwhile, since who asks for two
-        copies and was alone at first must not get one when it is not alone any more. Raises TooFewNodes when there is
-        none.
+        Blocks with too few replicas are passed to `mend`. This includes the case that members joined in the meantime: a
+        store that asks for two replicas and began on a single node must not end with one. Raises TooFewNodes if a block
+        has no replica.
         """
         quorum = self._quorum_now()
         is_raised = quorum > self.quorum and not self._is_dry
         if is_raised:
             self.quorum = quorum
             self._renewal.wanted = max(self._renewal.wanted, quorum)
-            self.fewest_copies = 0  # all are counted anew
+            self.fewest_copies = 0  # all blocks are counted again
         held = self._renewal.finish(self.quorum, mend, is_raised)
         if held is not None:
             self._count_copies(held)
 
     def keep(self) -> None:
-        """A pin may want the blocks from now on: they are not taken back any more."""
+        """Disable rollback, because a pin may reference the blocks from now on."""
         self._is_kept = True
 
     def take_back(self) -> None:
-        """After a failure for want of room: remove what was written, so that the space is usable again."""
+        """Roll back after running out of space: remove the written blocks, so that the space is usable again."""
         if self._is_kept:
             return
-        # Not ended but awaited: a native job that is cut off would leave a block that nobody remembers.
+        # Wait instead of cancelling: an interrupted native job would leave a block that is not recorded.
         self._group.join(TAKE_BACK_WAIT_S)
         self._replicator.take_back(self._written)
         self._written.clear()
 
     @contextlib.contextmanager
     def source(self, fd: int) -> Iterator[None]:
-        """Close a descriptor when no leaf reads from it any more: after a failure that is when the work is closed."""
+        """Close `fd` once no leaf reads from it: after the `with` block or, if that fails, in `close`."""
         try:
             yield
         except BaseException:
@@ -286,7 +288,7 @@ class Ingest(Work):
         os.close(fd)
 
     def close(self) -> None:
-        """End what is still running."""
+        """Cancel the remaining work, stop renewing leases, and close the source files."""
         self._group.close()
         self._renewal.close()
         while self._sources:
@@ -303,7 +305,7 @@ def _built(entries: list[Entry], profile: Profile, attributes: bytes) -> tuple[L
 
 
 class Folder:
-    """A directory whose entries are still coming; it becomes one when the last of them is done."""
+    """A directory whose entries are still arriving. It is stored when the last entry is done."""
 
     def __init__(self, ingest: Ingest, done: Callable[[Link], None], attributes: bytes = b"") -> None:
         self._ingest = ingest
@@ -313,7 +315,7 @@ class Folder:
         self._pending = 1
 
     def expect(self, name: bytes) -> Callable[[Link], None]:
-        """There will be an entry of that name; call the result with its link."""
+        """Announce an entry. Returns the callback to call with its link."""
         self._pending += 1
 
         def done(link: Link) -> None:
@@ -323,7 +325,7 @@ class Folder:
         return done
 
     def close(self) -> None:
-        """No further entry is expected (called once), or one more is done."""
+        """Call once after announcing all entries. Each finished entry also calls it."""
         self._pending -= 1
         if not self._pending:
             self._ingest.directory(self._entries, self._done, self._attributes)

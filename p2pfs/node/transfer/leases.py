@@ -1,7 +1,6 @@
-"""A store that takes long keeps what it has placed young, so that no node collects it before its pin is made.
+"""Renews the leases on a long-running store's blocks, so that they are not garbage-collected before they are pinned.
 
-Collection goes by age (`gc_grace` after a block was put or renewed last), and until there is a pin nothing else
-protects a block.
+A block's lease lasts `gc_grace` from its last write or renewal. Until there is a pin, nothing else protects it.
 """
 
 from __future__ import annotations
@@ -21,33 +20,34 @@ from p2pfs.node.transfer.have import ask
 from p2pfs.node.transfer.local_store import LocalStore
 
 ROW = 1 + 2 + max(SIZES.values())
-"""Bytes that a block takes: its kind and its multihash, with zeros after a short one. 0.0064 % of 1 MiB leaves."""
+"""Bytes per block record: its kind and its zero-padded multihash. That is 0.0064 % of a 1 MiB leaf."""
 MEMORY_BYTES = 1024 * 1024
-"""Of blocks that are remembered in memory, those of 15 GiB; more go to a file."""
+"""Memory limit for block records, enough for 15 GiB of data. The rest spills to a file."""
 
 
 MAX_S = 600.0
-"""A store renews what it has placed at least so often: so also nodes with another `gc_grace` than ours, or one that is
-shortened meanwhile, leave it alone, as long as it is four times this."""
+"""The longest renewal interval. It also protects blocks on nodes whose `gc_grace` differs from ours or is shortened
+during the store, as long as it is at least four times this.
+"""
 MIN_S = 0.25
 LOOK_S = 1.0
-"""So soon a grace that was shortened counts."""
+"""How quickly a shortened grace period takes effect."""
 
 
 def interval_s(grace_s: float) -> float:
-    """How often to renew, where what is older than `grace_s` is collected."""
+    """Return the renewal interval for a garbage collection grace period of `grace_s`."""
     return min(MAX_S, max(MIN_S, grace_s / 4))
 
 
 class LeaseRenewal:
-    """The blocks of one store so far. All are renewed each `every_s()` seconds, in batches."""
+    """Tracks the blocks that one store has written, and renews them in batches every `every_s()` seconds."""
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, wanted: int, every_s: Callable[[], float],
         fail: Callable[[str, BaseException], None], temp: Path | None = None,
     ) -> None:
-        """`wanted`: copies of each block, of which there may be more later; `fail` gets what ends the store; `temp` is
-        the folder for a long list of blocks.
+        """`wanted` is the replica count, which may be raised later. `fail` is called with an error that ends the store.
+        `temp` is the directory for a long block list.
         """
         self._local = local
         self._cluster = cluster
@@ -57,15 +57,15 @@ class LeaseRenewal:
         self._rows = tempfile.SpooledTemporaryFile(MEMORY_BYTES, dir=str(temp) if temp else None)  # noqa: SIM115  # closed by `close`
         self._size = 0
         self._silent: set[str] = set()
-        """Who did not answer in this round: asked again in the next one, not for each batch."""
+        """Members that did not respond in this round. They are skipped until the next round."""
         self._begun = self._renewed = time.monotonic()
         self._order = cluster.order(0)
-        """Changes with the members that may own shards: one that left has taken its copies with it."""
+        """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
         self._group = green.Group("renewal")
         self._group.loop("renew", self._step)
 
     def note(self, cid: CID) -> None:
-        """That block was placed. Raises NoSpace."""
+        """Record a block that was stored. Raises NoSpace."""
         if cid.is_identity:
             return
         try:
@@ -86,12 +86,10 @@ class LeaseRenewal:
         return 0.0
 
     def finish(self, quorum: int, mend: Callable[[CID], None], is_due: bool = False) -> int | None:
-        """Before the pin is made: renew once more if it `is_due`, took long, or others own shards now.
+        """Before pinning, renew once more if `is_due`, if the store took long, or if the placement changed.
 
-        A block of which nodes that answer have fewer than `quorum` copies is given to `mend`. Then the copies that the
-        rarest of the others has; None when it was not looked.
-
-        Raises TooFewNodes when a block is on no node that answers.
+        Blocks with fewer than `quorum` reachable replicas are passed to `mend`. Returns the lowest replica count among
+        the other blocks, or None if no renewal was needed. Raises TooFewNodes if a block has no reachable replica.
         """
         is_long = time.monotonic() - self._begun > self._every_s()
         is_due |= is_long or self._cluster.order(0) != self._order
@@ -101,7 +99,7 @@ class LeaseRenewal:
         return min(self._mended(copies, quorum, mend) for copies in self._rounds())
 
     def renew(self) -> int:
-        """Make all blocks so far young, wherever they are; the copies that the rarest one has. Raises TooFewNodes."""
+        """Renew all replicas of the blocks so far, and return the lowest replica count. Raises TooFewNodes."""
         return min((min(copies.values()) for copies in self._rounds()), default=0)
 
     def _mended(self, copies: dict[CID, int], quorum: int, mend: Callable[[CID], None]) -> int:
@@ -114,7 +112,7 @@ class LeaseRenewal:
         return enough
 
     def _rounds(self) -> Iterator[dict[CID, int]]:
-        """All blocks so far, batch by batch, made young: how many copies each one has."""
+        """Renew all blocks so far, and yield the replica counts of each batch."""
         self._silent.clear()
         self._renewed = time.monotonic()
         for batch in self._batches():
@@ -122,7 +120,7 @@ class LeaseRenewal:
             yield {CID(DAG_PB if batch[block] else RAW, block): count for block, count in copies.items()}
 
     def _batches(self) -> Iterator[dict[Multihash, bool]]:
-        """Is it a branch, by block."""
+        """Yield batches that map each block to whether it is a branch."""
         end = self._size
         for start in range(0, end, ROW * HAVE_BATCH):
             self._rows.seek(start)
@@ -141,7 +139,7 @@ class LeaseRenewal:
                 if id != cluster.id:
                     (owners if is_branch or number < self.wanted else others)[id].append(block)
         self._ask(owners, copies)
-        # The next ranks have what owners could not take, and nobody knows which those were.
+        # Lower-ranked nodes hold the blocks that their owners could not accept, and those blocks are not recorded.
         short = {block for block, count in copies.items() if count < self.wanted}
         self._ask({id: [block for block in blocks if block in short] for id, blocks in others.items()}, copies)
         lost = [block for block, count in copies.items() if not count]
@@ -162,6 +160,6 @@ class LeaseRenewal:
                 copies[block] += 1
 
     def close(self) -> None:
-        """End it."""
+        """Stop renewing, and discard the block list."""
         self._group.close()
         self._rows.close()

@@ -1,8 +1,8 @@
-"""The leaves of one file on their way in, from an open file or a stream (`cutting.py` says where each begins).
+"""Ingests the leaves of one file, from a descriptor or a stream. `chunking.py` chooses their boundaries.
 
-Each leaf has a greenlet of its own, which waits for native threads and peers; how many run at once is bounded by the
-buffers they hold. A leaf is read once: hashed for its name, written to this disk, sent to the others and hashed into
-the file's plain SHA-256 from one buffer. That last hash goes in order, so leaves of one file form a chain.
+Each leaf has its own greenlet, which waits for native threads and peers. The buffers they hold bound the concurrency. A
+leaf is read once, and from the same buffer it is hashed for its CID, written to disk, sent to peers and added to the
+file's plain SHA-256. That last hash must be computed in order, so the leaves of a file form a chain.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ from p2pfs.store.blocks.jobs import ZEROS, Taken, read_range
 from p2pfs.tree import Unread
 
 ZEROS_AT_ONCE = 256
-"""So many leaves of a hole are named before others have their turn."""
+"""The number of leaves of a hole to process before yielding to other greenlets."""
 HASHED_AT_ONCE = 6
-"""So many leaves that wait for their turn go into the file's SHA-256 by one job: between two jobs it stands still."""
+"""The most waiting leaves that one job adds to the file's SHA-256. Hashing is idle between jobs."""
 
 
 class _Turn:
-    """A link of the chain."""
+    """One leaf's position in the chain."""
 
     def __init__(self) -> None:
         self.over = green.Event()
         self.next: _Turn | None = None
         self.unhashed: memoryview | None = None
-        """The bytes of a leaf that is placed, until somebody hashes them."""
+        """The data of a stored leaf, until it is added to the file's SHA-256."""
 
     def take_unhashed(self) -> list[memoryview]:
-        """Those of this one, and of those right behind it.
+        """Take the unhashed data of this leaf and of the leaves directly after it.
 
-        A leaf that gives its buffer back before they are hashed has failed, and the file with it.
+        A leaf returns its buffer before being hashed only if it has failed, which also fails the file.
         """
         found: list[memoryview] = []
         turn: _Turn | None = self
@@ -47,19 +47,19 @@ class _Turn:
 
 
 class FileIngest:
-    """The leaves of one file, in order, from any source."""
+    """Assembles one file from its leaves, in order, from any source."""
 
     def __init__(
         self, ingest: Ingest, wants_sha256: bool, may_fail: bool = False, attributes: bytes = b""
     ) -> None:
-        """`may_fail`: what cannot be read of its source ends this file, and not all that is stored with it.
+        """With `may_fail`, a read error in the source fails only this file, not the whole ingest.
 
-        `attributes`: what `unixfs.encode_attributes` gave, or nothing.
+        `attributes` is the result of `unixfs.encode_attributes`, or empty.
         """
         self.ingest = ingest
         self._attributes = attributes
         self._inline: bytes | None = None
-        """All of a file that is in its root."""
+        """The whole content of a file that is inlined in its root."""
         self._may_fail = may_fail
         self._unread: errors.Refused | None = None
         self._bytes = 0
@@ -70,21 +70,21 @@ class FileIngest:
         self._last.over.set()
         self.size = 0
         self.read_here: metrics.Traffic | None = None
-        """Where it is counted when the node reads the file itself: nobody else sees these bytes come."""
+        """The counter for bytes that the node reads from the file itself, which no connection counts."""
 
     def add(self, view: memoryview, length: int, source: tuple[int, int] | None = None) -> None:
-        """The next leaf: `length` bytes of a buffer of the pool, which is taken over.
+        """Add the next leaf, `length` bytes in a pool buffer, and take ownership of that buffer.
 
-        With `source` = (descriptor, offset) the bytes are still to be read from there.
+        With `source` = (descriptor, offset), the bytes have yet to be read from there.
         """
-        if self._attributes and not self.size and length <= INLINE_BYTES:  # only a whole file has so short a first leaf
+        if self._attributes and not self.size and length <= INLINE_BYTES:  # a first leaf this short is the whole file
             self._keep_inline(view, length, source)
             return
         self.size += length
         self.ingest.spawn("leaf", self._leaf, view, length, source, *self._line_up())
 
     def _line_up(self) -> tuple[green.Event, _Turn]:
-        """What the next link waits for, and that link."""
+        """Extend the chain. Returns the event that the new position waits for, and that position."""
         before = self._last
         self._last = before.next = _Turn()
         return before.over, self._last
@@ -124,7 +124,7 @@ class FileIngest:
             ingest.buffers.give(view)
 
     def repeat_zeros(self, count: int) -> None:
-        """After a leaf that is all hole: as many more of it. Where it is need not be asked again."""
+        """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
         self.size += count * self.ingest.profile.chunk_bytes
         self.ingest.spawn("zeros", self._zeros, count, *self._line_up())
 
@@ -146,7 +146,7 @@ class FileIngest:
             mine.over.set()
 
     def _take(self, data: memoryview, source: tuple[int, int] | None) -> Taken | None:
-        """None when the source cannot be read, if that may be. Placing comes after: its failures are not the file's."""
+        """Read and hash a leaf. Returns None on a tolerated read error; later replication errors fail the ingest."""
         try:
             return None if self._unread else self.ingest.take(data, source)
         except errors.Refused as error:
@@ -156,7 +156,7 @@ class FileIngest:
             return None
 
     def _read(self, source: tuple[int, int], data: memoryview) -> None:
-        """Apart from the rest, so that it is known whose failure one is."""
+        """Read in a separate job, so that an error can be attributed to the source file."""
         try:
             self.ingest.local.run(read_range, *source, data)
         except errors.Refused as error:
@@ -177,13 +177,13 @@ class FileIngest:
         self.ingest.place_branches(branches)
 
     def wait(self) -> None:
-        """Wait until every leaf so far is placed. Raises the first error; Unread where only this file failed."""
+        """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
         self.ingest.await_turn(self._last.over)
         if self._unread is not None:
             raise Unread(str(self._unread)) from self._unread
 
     def finish(self) -> tuple[Link, str | None]:
-        """The whole file's link, and its plain SHA-256 in hex when it was wanted."""
+        """Return the file's link, and its plain SHA-256 in hex if that was requested."""
         self.wait()
         if self._inline is None:
             link, blocks = self._layout.finish()
@@ -194,7 +194,7 @@ class FileIngest:
         return link, self._sha256.digest().hex() if self._sha256 else None
 
     def drop(self) -> None:
-        """It is no part of what is stored; nothing of it may be in work any more."""
+        """Remove this file from the ingest's totals. None of its leaves may still be in flight."""
         self.ingest.bytes -= self._bytes
         self.ingest.blocks -= self._blocks
 

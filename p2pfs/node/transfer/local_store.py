@@ -1,4 +1,4 @@
-"""This node's own disk for greenlets: each call is one job in a native thread."""
+"""Gives greenlets access to the local block store, by running each call as a job in a native thread."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ T = TypeVar("T")
 Block = tuple[Multihash, memoryview]
 
 SMALL_BATCH = 64
-"""Small blocks of ours that are written by one job; a member may send up to `batches.MOST`. So many files are open."""
+"""Small local blocks per write job; a peer may send up to `block_batch.MOST`. Each block needs an open file."""
 BATCHES = 4
-"""Such jobs at once. While some wait for the disk, others hash, and more gather for the next."""
+"""Concurrent write jobs. While some wait for the disk, others hash, and more blocks gather for the next one."""
 DISK_S = 300.0
-"""Until a disk that hangs is given up."""
+"""The timeout for a hung disk."""
 
 
 class LocalStore:
@@ -30,7 +30,7 @@ class LocalStore:
     def __init__(self, store: BlockStore, threads: int) -> None:
         self.store = store
         self.on_corrupt: Callable[[Multihash], None] | None = None
-        """Called on the hub, without waiting for anything, when a read found a bad copy: to have it fetched again."""
+        """Called on the hub when a read finds a corrupt replica, to have it fetched again. Must not block."""
         self._disk = green.NativePool("disk", threads)
         self._group = green.Group("local")
         self._small_puts: Batcher[Block, int | None] = Batcher(
@@ -40,13 +40,14 @@ class LocalStore:
         self._counting = green.Semaphore(1)
 
     def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Any other job on the disk's threads."""
+        """Run an arbitrary job in the disk's thread pool."""
         return self._disk.run(job, *args, **kwargs)
 
     def read(self, block: Multihash, into: memoryview, is_checked_there: bool = False) -> int:
-        """The verified block into the buffer; its length. Raises NotFound, Corrupt.
+        """Read a verified block into the buffer and return its length. Raises NotFound, Corrupt.
 
-        `is_checked_there`: for who hashes it, and asks again without this when it is wrong.
+        `is_checked_there` skips verification, for a receiver that hashes the block and asks again without it on a
+        mismatch.
         """
         try:
             return self._disk.run(self.store.read_unchecked if is_checked_there else self.store.read, block, into)
@@ -55,7 +56,10 @@ class LocalStore:
             raise
 
     def read_small(self, blocks: Sequence[Multihash], scratch: memoryview) -> list[bytes | errors.P2pfsError]:
-        """The verified blocks, one job for all, or why not (`jobs.read_small`). `scratch` is a buffer of a pool."""
+        """Read and verify small blocks in one job (`jobs.read_small`), each with its own result or error.
+
+        `scratch` is a pool buffer.
+        """
         found = self._disk.run(read_small, self.store, blocks, scratch)
         for block, outcome in zip(blocks, found, strict=True):
             if isinstance(outcome, errors.Corrupt):
@@ -68,14 +72,14 @@ class LocalStore:
             self.on_corrupt(block)
 
     def count(self) -> None:
-        """Count what is stored, in one of the threads. Raises Busy, and what looking at the disk raises."""
+        """Recount the disk usage in a native thread. Raises Busy, and any error from scanning the disk."""
         self._count_in_turn(lambda: True, DISK_S)
 
     def await_count(self, wait_s: float = DISK_S) -> None:
-        """Before a block is kept, and better before a buffer is taken for it: until it is known whether there is room.
+        """Wait until the disk usage is known. Call it before writing a block, preferably before taking its buffer.
 
-        Greenlets wait here: threads would all wait for the one that counts, minutes on a large disk, and nobody could
-        read meanwhile. Raises as `count`.
+        The wait happens in greenlets. Otherwise all threads would block on the recount, for minutes on a large disk,
+        and no reads could run. Raises as `count` does.
         """
         if self.store.needs_count:
             self._count_in_turn(lambda: self.store.needs_count, wait_s)
@@ -90,7 +94,7 @@ class LocalStore:
             self._counting.release()
 
     def put(self, block: Multihash, data: memoryview, is_verified: bool = False) -> int | None:
-        """Make the block durable; its age token when it is new, None when it was here.
+        """Store a block durably. Returns its age token if it is new, or None if it already existed.
 
         Raises NoSpace, Corrupt, Busy.
         """
@@ -102,7 +106,7 @@ class LocalStore:
         return token
 
     def put_many(self, blocks: Sequence[Block], is_verified: bool = False) -> list[Outcome]:
-        """As `put`, for several small blocks: one job; what became of each. Raises Busy."""
+        """Like `put`, for several small blocks in one job. Returns the outcome of each. Raises Busy."""
         self.await_count()
         if not self._batches.acquire(timeout=DISK_S):
             raise errors.Busy(f"{BATCHES} batches of small blocks have been waiting for the disk for {DISK_S:g} s")
@@ -116,10 +120,10 @@ class LocalStore:
         return outcomes
 
     def take(self, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]) -> Taken:
-        """Hash a leaf that is in memory and keep it if it is ours: one job, or part of one."""
+        """Hash an in-memory leaf, and store it if it belongs on this node. Takes at most one job."""
         self.await_count()
         if len(view) <= SMALL:
-            return take_leaf(self, view, hash_code, is_mine)  # to hash it takes microseconds: less than a job
+            return take_leaf(self, view, hash_code, is_mine)  # hashing takes microseconds, less than starting a job
         taken = self._disk.run(take_leaf, self.store, view, hash_code, is_mine)
         _count(taken.token, len(view))
         return taken
@@ -127,26 +131,26 @@ class LocalStore:
     def take_from(
         self, fd: int, offset: int, view: memoryview, hash_code: int, is_mine: Callable[[Multihash], bool]
     ) -> Taken:
-        """Read a leaf from a file, hash it and keep it if it is ours: one job."""
+        """Read a leaf from a file, hash it, and store it if it belongs on this node, all in one job."""
         self.await_count()
         taken = self._disk.run(take_leaf_from, fd, offset, self.store, view, hash_code, is_mine)
         _count(taken.token, len(view))
         return taken
 
     def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
-        """Which of these are here; one job for all."""
+        """Return which of these blocks are on this disk, in one job."""
         return self._disk.run(lambda: [self.store.has(block, renew) for block in blocks])
 
     def discard(self, blocks: Sequence[tuple[Multihash, int]]) -> int:
-        """Take back blocks that nobody asked for since they were put; one job. How many went."""
+        """Delete the blocks that were not renewed since their tokens were issued, in one job. Returns the number."""
         return self._disk.run(lambda: sum(self.store.discard(block, token) for block, token in blocks))
 
     def usage(self) -> Usage:
-        """What is stored."""
+        """Return the disk usage of the block store."""
         return self.store.usage()
 
     def close(self) -> None:
-        """End the threads."""
+        """Stop the write batcher and the threads."""
         self._group.close()
         self._disk.close()
 

@@ -1,6 +1,6 @@
-"""A request that takes long: the work that its greenlets share, and its progress.
+"""Support for long-running requests: shared error state for their greenlets, and progress reports.
 
-Progress is a PART each half second, which also shows whether the client is still there.
+Progress is sent as a PART every half second, which also detects a client that has disconnected.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ LAST_PART_S = 10.0
 
 
 class Work:
-    """Something that several greenlets do together; the first error of any of them ends it."""
+    """A task shared by several greenlets. The first error in any of them ends it."""
 
     def __init__(self) -> None:
         self._error: BaseException | None = None
@@ -28,7 +28,7 @@ class Work:
         self._error = self._error or error
 
     def check(self) -> None:
-        """Raise the first error."""
+        """Raise the first recorded error, if any."""
         if self._error is not None:
             raise self._error
 
@@ -37,9 +37,9 @@ class Work:
 def reporting(
     session: Session, snapshot: Callable[[], dict[str, Any]], on_gone: Callable[[str, BaseException], None]
 ) -> Iterator[None]:
-    """Send what `snapshot` gives while the body of a `with` block runs; it may not send anything itself.
+    """Send the result of `snapshot` periodically during a `with` block, which must not send anything itself.
 
-    `on_gone` is called, once, when the client does not take it.
+    `on_gone` is called once if sending to the client fails.
     """
     is_over = green.Event()
     session.progress = snapshot

@@ -1,4 +1,4 @@
-"""Blocks that are fetched ahead for one reader, who takes them in order."""
+"""Tracks the read-ahead window of a reader that consumes blocks in order."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.node.transfer.buffers import Buffers
 
 PAUSE_S = 1.0
-"""A reader that does not ask for the next block for so long lets go of what was fetched ahead, if others want room."""
+"""A reader that pauses for this long releases its prefetched blocks, if others are waiting for buffers."""
 
 
 class Fetched(NamedTuple):
-    """A block on its way: wait for `done`, then look for the error."""
+    """A block being fetched. Wait for `done`; `outcome` then holds its length or an error."""
 
     view: memoryview
     done: green.Event
@@ -24,7 +24,7 @@ class Fetched(NamedTuple):
 
 
 class ReadAhead:
-    """What one reader, who takes its blocks in order, has fetched ahead of it."""
+    """The blocks that were prefetched for one reader, and those still to fetch."""
 
     def __init__(self, cids: Iterable[CID], buffers: Buffers) -> None:
         self.buffers = buffers
@@ -32,14 +32,14 @@ class ReadAhead:
         self._again: list[CID] = []
         self.waiting: collections.deque[tuple[CID, Fetched]] = collections.deque()
         self.paused_at = math.inf
-        """Since when the reader is busy with the block that it was given last."""
+        """When the reader was given the block that it is still processing."""
 
     def next(self) -> CID | None:
-        """What to fetch next."""
+        """Return the next CID to fetch, or None at the end."""
         return self._again.pop() if self._again else next(self._source, None)
 
     def shed(self, now: float) -> list[Fetched]:
-        """If the reader pauses: all but the block that it holds, to be fetched again later."""
+        """If the reader is paused, remove and return all blocks but its current one. They are fetched again later."""
         if now - self.paused_at < PAUSE_S:
             return []
         shed = []

@@ -1,7 +1,7 @@
-"""READ, FETCH, LIST, STAT, EXPORT: roots go out, each block verified before a byte of it is delivered.
+"""The read path of READ, FETCH, LIST, STAT and EXPORT. Every block is verified before any of it is delivered.
 
-Blocks are fetched ahead in a window. Whoever delivers in order takes buffers without waiting while it holds others,
-so that many readers share the buffers without waiting for each other in a circle.
+Blocks are prefetched in a window. An in-order reader never waits for a buffer while it holds others, so many readers
+can share a pool without deadlock.
 """
 
 from __future__ import annotations
@@ -27,30 +27,30 @@ from p2pfs.store.blocks.jobs import deliver, is_there, write_range
 from p2pfs.store.blocks.reflink import may_share
 
 AHEAD = 8
-"""Blocks fetched ahead by one reader that delivers in order."""
+"""The read-ahead window of an in-order reader, in blocks."""
 TOGETHER = 2
-"""So many of them are begun at once: two threads hash in the time of one."""
+"""Prefetches start in groups of this size, because two threads hash two blocks in the time of one."""
 AT_ONCE = 12
-"""Blocks fetched at once into a file."""
+"""Concurrent block fetches when writing to a file."""
 HOLES_AT_ONCE = 1024
-"""So many zero blocks are passed over before others have their turn."""
+"""The number of zero blocks to skip before yielding to other greenlets."""
 
 
 class Transfer(Work):
-    """How far a file is that is fetched; a failure ends it early."""
+    """The progress of fetching one file. A failure ends the transfer early."""
 
     def __init__(self) -> None:
         super().__init__()
         self.size: int | None = None
         self.bytes = 0
         self.kept_bytes = 0
-        """Bytes that were there already, and right."""
+        """Bytes that the destination already had with the correct content."""
         self.can_share = False
-        """A block was shared with the file: both are on one file system that can."""
+        """Whether a block was reflinked into the file, which shows that the file system supports it."""
 
 
 class Reader:
-    """Reads roots through a fetcher."""
+    """Reads files, directories and whole DAGs through a `Fetcher`."""
 
     def __init__(self, local: LocalStore, fetcher: Fetcher, buffers: BufferPool, paced: BufferPool) -> None:
         self._local = local
@@ -62,7 +62,7 @@ class Reader:
         paced.on_want = self._shed
 
     def block(self, cid: CID, view: memoryview) -> int:
-        """As the fetcher's, and counted as something that a client reads."""
+        """Like `Fetcher.block`, and counted as a client read in the metrics."""
         begin = time.monotonic()
         length = self._fetcher.block(cid, view)
         _count_read(begin)
@@ -71,9 +71,9 @@ class Reader:
     # --- in order ------------------------------------------------------------------------------------
 
     def in_order(self, cids: Iterable[CID], whose: str | None = None) -> Iterator[tuple[CID, memoryview]]:
-        """The verified blocks of these CIDs, in their order. A view is valid until the next one is asked for.
+        """Yield the verified blocks of these CIDs in order. Each view is valid until the next one is requested.
 
-        `whose` is for `BufferPool.of`.
+        `whose` is passed to `BufferPool.of`.
         """
         ahead = ReadAhead(cids, self._paced.of(whose))
         self._readers.add(ahead)
@@ -117,14 +117,14 @@ class Reader:
             ahead.waiting.append((cid, fetched))
 
     def _shed(self, wanted: Buffers) -> None:
-        """Somebody waits for a buffer of these: readers that have some of them and pause keep one each."""
+        """Free buffers for a waiter: paused readers that hold buffers of `wanted` keep only one each."""
         for ahead in self._readers:
             if wanted is ahead.buffers or wanted is self._paced:
                 self._give_back(ahead.buffers, ahead.shed(time.monotonic()))
 
     def _give_back(self, buffers: Buffers, blocks: list[Fetched]) -> None:
         for fetched in blocks:
-            # The greenlet still writes into the buffer until it is done: only then may it be used again.
+            # The fetch may still be writing into the buffer, so it can be reused only after the fetch is done.
             self._group.spawn("give-back", self._give_one_back, buffers, fetched)
 
     def _fetch(self, cid: CID, fetched: Fetched) -> None:
@@ -145,7 +145,7 @@ class Reader:
     # --- files ---------------------------------------------------------------------------------------
 
     def file_size(self, cid: CID) -> int:
-        """Bytes of a file. Raises UsageError for a directory, Malformed for what is neither."""
+        """Return a file's size in bytes. Raises UsageError for a directory, and Malformed for anything else."""
         if cid.is_leaf:
             with self._buffers.buffer() as view:
                 return self._fetcher.block(cid, view)
@@ -155,7 +155,7 @@ class Reader:
         return dag.file_size(cid, block)
 
     def stream(self, cid: CID, start: int, stop: int, whose: str | None = None) -> Iterator[memoryview]:
-        """The bytes of a file from `start` to before `stop`, in pieces; only the blocks that they are in are read."""
+        """Yield the bytes of a file in the range [`start`, `stop`), reading only the blocks that overlap it."""
         spans: collections.deque[dag.Span] = collections.deque()
 
         def leaves() -> Iterator[CID]:
@@ -167,9 +167,9 @@ class Reader:
             yield dag.span_payload(spans.popleft(), block)
 
     def fetch_into(self, cid: CID, fd: int, transfer: Transfer) -> None:
-        """Make a descriptor's file equal to a file of the store.
+        """Make the file open at `fd` identical to a stored file.
 
-        Raises what reading raises; the file is then incomplete, and calling again completes it.
+        After a read error the file is incomplete, and calling this again resumes it.
         """
         if cid.is_leaf:
             self._fetch_leaf_into(cid, fd, transfer)
@@ -186,7 +186,7 @@ class Reader:
             try:
                 return self._fetch_span_into(span, fd, span.offset + span.length <= was, view, transfer)
             finally:
-                self._buffers.give(view)  # before a flush, which may take long
+                self._buffers.give(view)  # release it before the flush, which may be slow
 
         def leaf(span: dag.Span, view: memoryview) -> None:
             try:
@@ -199,7 +199,7 @@ class Reader:
         try:
             for span in dag.spans(self._fetcher.branch, cid, 0, transfer.size):
                 if span.offset >= was and _is_zero_leaf(span):
-                    # The file was just made as long as this by ftruncate(2): it is a hole already.
+                    # ftruncate(2) has just extended the file, so this range is already a hole.
                     transfer.bytes += span.length
                     holes += 1
                     if not holes % HOLES_AT_ONCE:
@@ -219,9 +219,9 @@ class Reader:
     def _fetch_span_into(
         self, span: dag.Span, fd: int, may_be_there: bool, view: memoryview, transfer: Transfer
     ) -> int:
-        """Returns the bytes that it wrote: none of what was there, or is shared."""
-        # The kernel lets one writer at a time into a file; to take turns here saves little, and the get takes longer.
-        # Only whole raw leaves can be compared where they lie; anything else is fetched again.
+        """Fetch one span into the file. Returns the bytes written, which is 0 if it was present or reflinked."""
+        # The kernel serializes writes to a file. Serializing them here too saves little and slows the download. Only
+        # whole raw leaves can be verified in place; anything else is fetched again.
         if may_be_there and span.cid.codec == RAW and not span.cid.is_identity:
             with view[: span.length] as scratch:
                 if self._local.run(is_there, fd, span.offset, scratch, span.cid.multihash):
@@ -241,7 +241,7 @@ class Reader:
         return 0 if is_shared else span.length
 
     def _share(self, span: dag.Span, fd: int, view: memoryview) -> bool:
-        """Verify a leaf of this disk and share it with the file, by one job. False: it takes the usual way."""
+        """Verify a local leaf and reflink it into the file, in one job. Returns False if it must be copied instead."""
         if span.cid.codec != RAW or span.cid.is_identity or not may_share(span.offset, span.length):
             return False
         begin = time.monotonic()
@@ -265,26 +265,26 @@ class Reader:
         transfer.size = transfer.bytes = length
         metrics.traffic("local", "FETCH").sent_bytes += length
 
-    # --- directories and figures ---------------------------------------------------------------------
+    # --- directories and sizes -----------------------------------------------------------------------
 
     def entry(self, cid: CID) -> dict[str, Any]:
-        """What a CID stands for, as `dag.describe` has it."""
+        """Return the description of a CID, in the format of `dag.describe`."""
         if cid.is_leaf:
             return {"type": "file", "size": self.file_size(cid)}
         return dag.describe(cid, self._fetcher.branch(cid))
 
     def entries(self, cid: CID) -> Iterator[dict[str, Any]]:
-        """Entries of a directory, one after the other. Raises UsageError when it is none."""
+        """Yield the entries of a directory. Raises UsageError if `cid` is not a directory."""
         for entry in dag.entries(self._fetcher.branch, cid):
             row = {"name": entry.name.decode("utf-8", "surrogateescape"), "cid": str(entry.cid)}
             if entry.cid.is_leaf and entry.tsize:
-                # A leaf is a file of its own length, which its link claims: nothing is fetched to list it.
+                # A leaf is a whole file whose size is in its link, so listing it needs no fetch.
                 yield {**row, "type": "file", "size": entry.tsize}
             else:
                 yield {**row, **self.entry(entry.cid)}
 
     def figures(self, root: CID) -> tuple[int, int]:
-        """(number, bytes) of the distinct blocks below a root; a leaf counts as long as the link to it says."""
+        """Return the number and total bytes of the distinct blocks below a root. Leaf sizes come from their links."""
         blocks = total = 0
         for visit in self.walk(root):
             blocks += 1
@@ -292,15 +292,15 @@ class Reader:
         return blocks, total
 
     def leaf_bytes(self, root: CID) -> int:
-        """Bytes of the distinct leaves below a root: about what the files of a directory have together."""
+        """Return the total bytes of the distinct leaves below a root, roughly the size of a directory's files."""
         return sum(visit.size for visit in self.walk(root) if not visit.is_branch)
 
     def walk(self, root: CID) -> Iterator[dag.Visit]:
-        """Every block below a root, depth first, each once."""
+        """Yield every block below a root once, depth first."""
         return dag.walk(self._fetcher.branch, root, self.file_size(root) if root.is_leaf else 0)
 
     def export(self, root: CID, whose: str | None = None) -> Iterator[bytes | memoryview]:
-        """A CARv1 of everything below a root, depth first, each block once."""
+        """Yield a CARv1 of every block below a root, each once, depth first."""
         yield car.header([root])
         cids = (visit.cid for visit in dag.walk(self._fetcher.branch, root))
         for cid, block in self.in_order(cids, whose):
@@ -308,7 +308,7 @@ class Reader:
             yield block
 
     def close(self) -> None:
-        """End what is still running."""
+        """Cancel all running prefetches."""
         self._group.close()
 
 
@@ -318,6 +318,6 @@ def _count_read(begin: float) -> None:
 
 
 def _is_zero_leaf(span: dag.Span) -> bool:
-    # All but the last leaf of a hole have their profile's greatest length, a power of two: few hashes to know.
+    # All but the last leaf of a hole have the profile's maximum length, a power of two, so few hashes are needed.
     is_full = not span.length & (span.length - 1)
     return is_full and span.cid.codec == RAW and span.cid.multihash == of_zeros(span.cid.multihash[0], span.length)

@@ -1,4 +1,4 @@
-"""Put a block on the nodes that should hold it, and on the next ranks where those cannot."""
+"""Writes a block to the nodes that own it, falling back to the next-ranked nodes if an owner fails."""
 
 from __future__ import annotations
 
@@ -30,48 +30,48 @@ from p2pfs.store.blocks.jobs import Taken
 log = logging.getLogger(__name__)
 
 GRACE_S = 1.0
-"""Once the quorum is durable a further copy has this long, or GRACE_TIMES what its node usually needs."""
+"""After the quorum is durable, a further write gets this long, or GRACE_TIMES its node's usual latency if longer."""
 GRACE_TIMES = 8
 SLOW_S = 3.0
-"""Below the quorum, the next rank is tried beside a node that needs longer than this."""
+"""Before the quorum is reached, a write that takes longer than this is hedged to the next-ranked node."""
 LOOK_S = 60.0
 ASK_FIRST = 8
-"""After so many blocks of one store running that a member lacked, it is sent the next ones unasked."""
+"""After a member was missing this many consecutive blocks of a store, further blocks are sent without asking first."""
 
 
 class Copies(NamedTuple):
-    """Where a block is durable now."""
+    """The durable replicas of a block after a write."""
 
     holders: tuple[str, ...]
-    """Node ids, at least the wanted quorum."""
+    """The ids of the nodes that hold it, at least as many as the quorum."""
     is_new: bool
-    """Some of them did not have it before."""
+    """Whether any of them did not have the block before."""
 
 
 Remember = Callable[[CID, str, int], None]
-"""Called with a block, a node id and an age token as soon as a copy was written: also when the rest then fails."""
+"""Called with a block, a node id and an age token as soon as a replica is written, even if the write later fails."""
 
 
 class Expectation:
-    """Which members a store still asks before it sends: those that had some of its last blocks (docs/COPIES.md).
+    """Decides whether a store asks a member before sending a block: only if it had a recent one (docs/COPIES.md).
 
-    Who stores something new pays neither for the question nor for the wait; who stores something again sends nothing.
+    New data avoids the extra round trip, and data that is stored again is not sent at all.
     """
 
     def __init__(self) -> None:
         self._lacked: collections.Counter[str] = collections.Counter()
 
     def asks(self, id: str) -> bool:
-        """May it have the next block?"""
+        """Return whether the member may have the next block, so that it is worth asking first."""
         return self._lacked[id] < ASK_FIRST
 
     def note(self, id: str, had: bool) -> None:
-        """That member had, or lacked, a block of the store."""
+        """Record whether the member already had a block of this store."""
         self._lacked[id] = 0 if had else self._lacked[id] + 1
 
 
 class _Outcome:
-    """What came of a put so far."""
+    """The result so far of replicating one block."""
 
     def __init__(self, cid: CID, remember: Remember) -> None:
         self.cid = cid
@@ -81,7 +81,7 @@ class _Outcome:
         self._remember = remember
 
     def note(self, id: str, token: int | None) -> None:
-        """A copy is durable at this node; with a token it was not there before."""
+        """Record a durable replica on this node id. A token means that the replica is new."""
         self.holders.append(id)
         if token is not None:
             self.is_new = True
@@ -90,19 +90,19 @@ class _Outcome:
 
 @dataclass
 class _Put:
-    """A copy on its way to one node."""
+    """A write in flight to one node."""
 
     begun: float
     greenlet: green.Greenlet
     is_slow: bool = False
-    """It is not counted on any more, but still welcome."""
+    """Whether the write is overdue. It is no longer relied on, but still counts if it succeeds."""
 
 
 class _Filling:
-    """One block on its way to as many nodes at once as copies lack, past those that fail or hang.
+    """Writes one block in parallel to as many nodes as replicas are missing, replacing nodes that fail or hang.
 
-    Who hangs costs the block `SLOW_S`, or `GRACE_S` when it is not needed for the quorum, and is avoided from then on:
-    an avoided node is asked only for want of others, so it costs a store that much in all, not for each block.
+    A hung node delays the block by `SLOW_S`, or by `GRACE_S` if the quorum does not need it, and is then avoided. An
+    avoided node is used only as a last resort, so a store pays that delay once and not for every block.
     """
 
     def __init__(
@@ -120,10 +120,10 @@ class _Filling:
         self._running: dict[str, _Put] = {}
         self._changed = green.Event()
         self._quorum_at = 0.0
-        """When there were copies enough; 0: there are not yet."""
+        """When the quorum was reached, or 0 if it has not been."""
 
     def run(self) -> None:
-        """Until there are `wanted` copies, or nobody is left to ask and to wait for."""
+        """Write until there are `wanted` replicas, or no node is left to try or to wait for."""
         holders = self._outcome.holders
         try:
             while len(holders) < self._wanted:
@@ -138,17 +138,17 @@ class _Filling:
                 self._changed.clear()
                 self._judge()
         finally:
-            # Nobody may read the buffer any more when this returns, however it does.
+            # No greenlet may still read the buffer after this method returns or raises.
             if self._running:
                 green.end_all([put.greenlet for put in self._running.values()])
 
     @property
     def can_go_on(self) -> bool:
-        """Is there somebody to ask?"""
+        """Whether another node should be tried now."""
         return self._next() is not None
 
     def _next(self) -> str | None:
-        """The next rank to ask now, if any. Beyond the quorum none that is avoided: the audit makes that copy."""
+        """Return the next node to try, if any. Beyond the quorum, avoided nodes are left to the audit."""
         hoped = len(self._outcome.holders) + sum(not put.is_slow for put in self._running.values())
         if hoped >= self._wanted:
             return None
@@ -171,20 +171,20 @@ class _Filling:
             self._changed.set()
 
     def _due(self, id: str, put: _Put) -> float:
-        """When to lose patience, on the monotonic clock."""
+        """Return when the write becomes overdue, on the monotonic clock."""
         if id == self._cluster.id:
-            return float("inf")  # a native job cannot be ended, and holds the buffer until it is done
+            return float("inf")  # a native job cannot be cancelled, and holds the buffer until it is done
         if self._quorum_at:
             usual_s = self._cluster.peer(id).answer_s
             return max(put.begun, self._quorum_at) + max(GRACE_S, GRACE_TIMES * usual_s)
         return float("inf") if put.is_slow else put.begun + SLOW_S
 
     def _judge(self) -> None:
-        """Give up those that are not needed, and ask for another beside those that are."""
+        """Handle overdue writes: cancel them if the quorum is reached, and otherwise allow a hedge alongside them."""
         now = time.monotonic()
         for id, put in list(self._running.items()):
             if id not in self._running or now < self._due(id, put):
-                continue  # done meanwhile, or in time
+                continue  # finished in the meantime, or not overdue
             error = errors.DeadlinePassed(f"did not take a block within {now - put.begun:.1f} s")
             if self._quorum_at:
                 put.greenlet.kill()
@@ -195,19 +195,19 @@ class _Filling:
 
 
 class Replicator:
-    """Puts blocks. `wanted` copies are tried for, fewer than `quorum` are an error."""
+    """Replicates blocks. Each write aims for `wanted` replicas, and fails with fewer than `quorum`."""
 
     def __init__(self, local: LocalStore, cluster: Cluster, temp: Path | None = None) -> None:
-        """`temp`: a folder for what does not fit in memory."""
+        """`temp` is a directory for data that does not fit in memory."""
         self._local = local
         self._cluster = cluster
         self._group = green.Group("place")
         self._temp = temp
         self.of_buckets = Expectation()
-        """One for all that comes for buckets: each part of an upload is a store, and too short to learn anything."""
+        """Shared by all writes to buckets, because each upload part is a separate store, too short to learn from."""
 
     def is_mine(self, wanted: int) -> Callable[[Multihash], bool]:
-        """Should this node hold a block, by its name? A plain lookup, callable from native threads."""
+        """Return a predicate for whether this node should hold a block. Native threads may call it."""
         cluster = self._cluster
         return lambda block: cluster.id in cluster.ranks(multihash.shard_of(block))[:wanted]
 
@@ -215,11 +215,11 @@ class Replicator:
         self, cid: CID, data: memoryview, wanted: int, quorum: int, remember: Remember,
         taken: Taken | None = None, expected: Expectation | None = None,
     ) -> Copies:
-        """Make a block durable on `wanted` nodes, in rank order, those that fail or hang replaced by the next.
+        """Store a block durably on `wanted` nodes in rank order, replacing nodes that fail or hang with the next.
 
-        With `quorum` copies the rest gets a short grace only (docs/COPIES.md). `taken` tells what this node's own disk
-        did with it already; `expected` is what the same store has found so far. Raises TooFewNodes, or NoSpace when
-        it was room that lacked.
+        Once `quorum` replicas exist, the rest get only a short grace period (docs/COPIES.md). `taken` is the result of
+        an earlier local write, and `expected` is the store's history with each member. Raises TooFewNodes, or NoSpace
+        if a node failed for lack of space.
         """
         me = self._cluster.id
         outcome = _Outcome(cid, remember)
@@ -240,10 +240,10 @@ class Replicator:
         self, blocks: Sequence[tuple[CID, memoryview]], wanted: int, quorum: int,
         remember: Remember | None = None, expected: Expectation | None = None,
     ) -> list[Copies | errors.P2pfsError]:
-        """As `put`, or `put_everywhere`, for blocks of at most SMALL bytes that travel together; what became of each.
+        """Like `put` or `put_everywhere`, for a batch of blocks of at most SMALL bytes. Returns the outcome of each.
 
-        With `expected` a member is asked first what it lacks. Without `remember` a block that finds too little room is
-        taken back here.
+        With `expected`, members may first be asked which blocks they are missing. Without `remember`, this method
+        itself rolls back a block that fails for lack of space.
         """
         written: dict[str, list[tuple[CID, int]]] = collections.defaultdict(list)
         note = remember or (lambda cid, id, token: written[id].append((cid, token)))
@@ -270,7 +270,7 @@ class Replicator:
     def _shares(
         self, blocks: Sequence[tuple[CID, memoryview]], copies: Sequence[int], quorum: int
     ) -> dict[str, list[int]]:
-        """Which of the blocks each member should get. Beyond the quorum nobody who is avoided: see `_Filling`."""
+        """Return the indexes of the blocks for each member. Beyond the quorum, skip avoided members: see `_Filling`."""
         willing = functools.cache(self._cluster.willing)
         is_avoided = functools.cache(self._cluster.is_avoided)
         shares: dict[str, list[int]] = collections.defaultdict(list)
@@ -292,8 +292,7 @@ class Replicator:
     def _put_share(
         self, id: str, blocks: list[tuple[CID, memoryview]], outcomes: list[_Outcome], expected: Expectation | None
     ) -> None:
-        """What one member should hold. Who hangs is avoided: his share goes elsewhere, or to him again for want of
-        others."""
+        """Write one member's blocks. If it hangs it is avoided: they go elsewhere, or to it again as a last resort."""
         results: Sequence[Outcome]
         try:
             if id == self._cluster.id:
@@ -331,13 +330,13 @@ class Replicator:
     def put_everywhere(
         self, cid: CID, data: memoryview, quorum: int, remember: Remember, expected: Expectation | None = None
     ) -> Copies:
-        """Put a branch on every member that lives: each can then walk every root by itself."""
+        """Store a branch on every live member, so that each can walk every root locally."""
         is_alone = [*self._cluster.ranks(cid.shard)] == [self._cluster.id]
         taken = self._take(cid, data) if is_alone else None
         return self.put(cid, data, self._cluster.size, quorum, remember, taken, expected)
 
     def _take(self, cid: CID, data: memoryview) -> Taken:
-        """Without a greenlet: there is nobody to ask beside this disk."""
+        """Write to the local disk without spawning a greenlet, when there is no other node."""
         try:
             return Taken(cid.multihash, True, self._local.put(cid.multihash, data, is_verified=True), None)
         except errors.NoSpace as refusal:
@@ -356,11 +355,11 @@ class Replicator:
     def renewal(
         self, wanted: int, every_s: Callable[[], float], fail: Callable[[str, BaseException], None]
     ) -> LeaseRenewal:
-        """What keeps the blocks of a store young until its pin is made."""
+        """Return a `LeaseRenewal` that protects a store's blocks until its pin exists."""
         return LeaseRenewal(self._local, self._cluster, wanted, every_s, fail, self._temp)
 
     def held(self, cids: Sequence[CID], wanted: int) -> set[Multihash]:
-        """Those that any of the nodes has that should. For dry runs: nothing is renewed."""
+        """Return the blocks that at least one of their owners has. This is for dry runs, so no lease is renewed."""
         questions: dict[str, list[Multihash]] = collections.defaultdict(list)
         for cid in cids:
             for id in self._cluster.ranks(cid.shard)[:wanted]:
@@ -373,7 +372,7 @@ class Replicator:
         return held.union(*answers.having.values())
 
     def take_back(self, written: dict[str, list[tuple[CID, int]]]) -> None:
-        """Remove blocks that a failed store wrote, unless somebody asked for them since. Best effort."""
+        """Remove the blocks that a failed store wrote, unless they were renewed since. This is best effort."""
         for id, blocks in written.items():
             try:
                 if id == self._cluster.id:

@@ -1,6 +1,6 @@
-"""Small files by the hundred: one look at this disk for all, one question to an owner for many, hunts for the rest.
+"""Reads small files in batches: one local disk job, one request per owner, and hedged reads for the rest.
 
-Not one verb for a whole directory: its reader would have to spool whatever comes between small files.
+There is deliberately no verb for a whole directory: its reader would have to spool the data between small files.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from p2pfs.node.transfer.local_store import LocalStore
 log = logging.getLogger(__name__)
 
 LATE_S = 1.5
-"""An owner that needs longer for a message of small blocks is not waited for: each of them is hunted."""
+"""Timeout for a batch request to an owner. After it, each block is fetched by a hedged read."""
 HUNT_S = 10.0
-"""What is not found so soon is left out: who asked waits for an answer, and reads the rest one by one."""
+"""Blocks not found within this time are omitted, because the client is waiting. It then reads them individually."""
 HUNTS = 8
-"""Blocks hunted at once for one reader."""
+"""Concurrent hedged reads for one request."""
 FEW = 32
-"""So few blocks cost less than one more message does: as few owners as possible are asked. More are spread."""
+"""Up to this many blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
 
 Found = dict[CID, bytes]
 
 
 class SmallReader:
-    """Reads files of one small leaf each."""
+    """Reads files that consist of one small leaf."""
 
     def __init__(
         self, local: LocalStore, cluster: Cluster, fetcher: Fetcher, buffers: BufferPool, copies: Callable[[], int]
@@ -48,11 +48,11 @@ class SmallReader:
         self._group = green.Group("small")
 
     def read(self, cids: list[CID], scratch: memoryview, is_patient: bool = True) -> list[tuple[CID, bytes]]:
-        """The verified bytes of up to `block_batch.MOST` files, in order; `scratch` is a buffer that the disk reads into.
+        """Return the verified content of up to `block_batch.MOST` files, in order. `scratch` is a read buffer.
 
-        Left out is what is no leaf, is not small, does not fit into a message any more, or takes too long to be found:
-        for who is not patient, what the first owner that is asked does not have.
-        Raises NotFound, Corrupt, DeadlinePassed.
+        Omits files that are not small leaves, no longer fit in the message, or take too long to find. Unless
+        `is_patient`, it also omits those that the first owner asked does not have. Raises NotFound, Corrupt,
+        DeadlinePassed.
         """
         wanted = [cid for cid in dict.fromkeys(cids) if cid.codec == RAW]
         found: Found = {cid: digest_of(cid.multihash) for cid in wanted if cid.is_identity}
@@ -63,7 +63,7 @@ class SmallReader:
         return _fitting((cid, found[cid]) for cid in wanted if cid in found)
 
     def _read_here(self, cids: list[CID], found: Found, scratch: memoryview) -> list[CID]:
-        """Those that have to come from elsewhere."""
+        """Read local blocks into `found`, and return the CIDs that must be fetched from peers."""
         missing: list[CID] = []
         for cid, outcome in zip(cids, self._local.read_small([cid.multihash for cid in cids], scratch), strict=True):
             if isinstance(outcome, bytes):
@@ -100,14 +100,14 @@ class SmallReader:
         except errors.P2pfsError as error:
             log.info("no small blocks from %s: %s", peer.member.name, error)
             return
-        is_little = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashed sooner than a job is back
+        is_little = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashing this is faster than starting a job
         right = _verified(cids, blocks) if is_little else self._local.run(_verified, cids, blocks)
         if len(right) < len(blocks):
             metrics.BLOCKS_CORRUPT.inc()
             peer.accuse("sent wrong bytes for a small block, or others than it was asked for")
         found.update(right)
 
-    # --- the rest ------------------------------------------------------------------------------------
+    # --- hedged reads --------------------------------------------------------------------------------
 
     def _hunt(self, cids: list[CID], found: Found) -> None:
         failures: list[errors.P2pfsError] = []
@@ -135,18 +135,18 @@ class SmallReader:
             group.close()
 
     def close(self) -> None:
-        """End what is still running."""
+        """Cancel all running requests to owners."""
         self._group.close()
 
 
 def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> Found:
-    """Those of the blocks that were asked for and have the right bytes."""
+    """Return the blocks that were requested and match their hashes."""
     asked = set(cids)
     return {cid: bytes(data) for cid, data in blocks.items() if cid in asked and matches(cid.multihash, data)}
 
 
 def _fitting(files: Iterable[tuple[CID, bytes]]) -> list[tuple[CID, bytes]]:
-    """As many of them as fit into a message."""
+    """Return the leading files that fit into one message."""
     left = wire.MAX_MESSAGE
     fitting: list[tuple[CID, bytes]] = []
     for cid, data in files:

@@ -1,6 +1,6 @@
-"""Small blocks of one store go on together: one greenlet, one message to each member and one sync for many of them.
+"""Batches the small blocks of a store, so that they share one greenlet, one message per member and one disk sync.
 
-Bundles grow with the load: what comes while others are on their way goes with the next.
+Batches grow with the load: blocks that arrive while other batches are in flight join the next one.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from p2pfs.node.transfer.buffers import BufferBudget
 
 SMALL_AT_ONCE = 512
 SMALL_BYTES_AT_ONCE = 4 * 1024 * 1024
-"""Small files, directories and branches in work at once: so many, and so many bytes (or a single one)."""
+"""Limits on the count and bytes of small files, directories and branches in flight. A single item may be larger."""
 BUNDLES = 3
-"""On their way at once: one is hashed, one travels, one is synced."""
+"""Batches in flight at once: one being hashed, one being sent, and one being synced."""
 WORTH = 32
-"""So many blocks have to wait for a bundle of their own beside others."""
+"""The number of waiting blocks needed to start another batch while one is in flight."""
 
 
 class SmallBlock(NamedTuple):
@@ -27,18 +27,18 @@ class SmallBlock(NamedTuple):
 
     data: bytes
     cid: CID | None
-    """None: a leaf, which gets its name on the way."""
+    """None for a leaf, whose CID is computed with the batch."""
     then: Callable[[CID], None]
-    """Called once it is where it belongs."""
+    """Called with the CID once the block is replicated."""
 
 
 class SmallWriteBatcher:
-    """What is small in one store. Whoever adds something waits for what was added before, so any number may come."""
+    """Batches the small blocks of one store. `add` applies backpressure, so any number of blocks may be added."""
 
     def __init__(
         self, spawn: Callable[[str, Callable[[], None]], None], place: Callable[[Sequence[SmallBlock]], Sequence[CID]]
     ) -> None:
-        """`place` puts a bundle where it belongs, or raises; it gets the next ones all the same."""
+        """`place` replicates a batch or raises. It is still called for later batches after an error."""
         self.room = BufferBudget(SMALL_AT_ONCE, SMALL_BYTES_AT_ONCE)
         self._spawn = spawn
         self._place = place
@@ -46,7 +46,7 @@ class SmallWriteBatcher:
         self._running = 0
 
     def add(self, small: SmallBlock) -> None:
-        """Take one more, once there is room for it."""
+        """Queue a block, waiting until the budget has capacity for it."""
         self.room.enter(len(small.data))
         self._waiting.append(small)
         self._begin()
@@ -66,10 +66,10 @@ class SmallWriteBatcher:
             self._running -= 1
             self._begin()
         for small, cid in zip(bundle, cids, strict=True):
-            small.then(cid)  # last: what it begins wants room as well
+            small.then(cid)  # after the release above, because the callback may need budget too
 
     def _next(self) -> list[SmallBlock]:
-        """As much as fits into one message."""
+        """Take as many waiting blocks as fit into one message."""
         bundle: list[SmallBlock] = []
         left = block_batch.BYTES
         while self._waiting and (left := left - block_batch.weight(len(self._waiting[0].data))) >= 0:

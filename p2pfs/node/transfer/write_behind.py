@@ -1,4 +1,4 @@
-"""A file that is fetched goes to the disk as it grows: the client syncs it at the end, and need not wait for all."""
+"""Flushes a downloaded file to disk as it grows, so that the client's final sync has little left to wait for."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from p2pfs.store.blocks.jobs import flush
 
 FLUSH_BYTES = 16 * 1024 * 1024
 CACHED_BYTES = 256 * 1024 * 1024
-"""A larger file leaves the page cache once it is on the disk. So it pushes out nothing else, and fills the same few
-pages again and again: fresh ones cost more than its SHA-256. Direct I/O saves more CPU time, but little waiting."""
+"""Larger files are dropped from the page cache once flushed, so they evict nothing else and reuse the same few pages.
+Fresh pages cost more than the file's SHA-256. Direct I/O would save more CPU time, but little elapsed time.
+"""
 
 
 class WriteBehind:
-    """One flush at a time: a slow disk gets fewer and larger ones, and holds up one thread only."""
+    """Runs one flush at a time, so that a slow disk gets fewer, larger flushes and blocks only one thread."""
 
     def __init__(self, local: LocalStore, fd: int, size: int) -> None:
         self._local = local
@@ -22,7 +23,7 @@ class WriteBehind:
         self._is_flushing = False
 
     def wrote(self, count: int) -> None:
-        """So many bytes more are in the page cache; the caller may have to wait for a flush. Raises NoSpace."""
+        """Record `count` more bytes in the page cache. May block for a flush. Raises NoSpace."""
         self._unflushed += count
         if self._unflushed >= FLUSH_BYTES and not self._is_flushing:
             self._unflushed, self._is_flushing = 0, True
