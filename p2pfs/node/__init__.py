@@ -1,1 +1,1 @@
-"""The daemon's inside: the only place where core, store, net and green meet."""
+"""The node daemon. This is the only package that combines `core`, `store`, `net` and `green`."""

@@ -1,8 +1,7 @@
-"""This node's doors for HTTP, as the node sees them: it listens, and processes of their own serve whoever comes.
+"""Supervises the HTTP gateways: the node opens the listening socket, and a child process serves the requests.
 
-Such a process starts with the first visitor and is an ordinary client of the control socket (docs/RUNTIME.md). Its
-standard input is its leash: each line is the orders that hold from then on, and when it closes the process ends,
-however the node did.
+The process starts with the first connection and is an ordinary client of the control socket (docs/RUNTIME.md). Each
+line on its standard input is a new configuration. It exits when that pipe closes, however the node ended.
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ from p2pfs.net.listen import listen_tcp
 log = logging.getLogger(__name__)
 
 AGAIN_S = 10.0
-"""Until the next attempt to listen where somebody else does."""
+"""Interval between attempts to bind an address that is in use."""
 LOOK_S = 0.25
-"""How often it is looked whether the process lives."""
+"""How often to check that the process is still running."""
 STOP_S = 5.0
-"""How long requests in work may go on when the process has to end."""
+"""How long in-flight requests may continue once the process has to exit."""
 LISTENER_FD = 3
-"""Where the process finds the listening socket, as with systemd (sd_listen_fds(3))."""
+"""The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
 PROGRAM = (
     "import sys; sys.path.insert(0, sys.argv[1]); import p2pfs.patched; "
     "from p2pfs.gateway.main import main; main()"
@@ -40,15 +39,15 @@ PROGRAM = (
 
 
 class GatewayProcesses:
-    """One of them: listens, and starts and ends the process that serves."""
+    """One gateway: owns its listening socket, and starts and stops the process that serves it."""
 
     def __init__(self, config: Config, section: Literal["gateway", "s3"] = "gateway") -> None:
-        """`section`: of the configuration. The one for S3 has the certificate of the other."""
+        """`section` names the configuration section. The S3 gateway uses the certificate from `[gateway]`."""
         self._section = section
         self.url = ""
-        """Where browsers find the door; empty while nobody can come in."""
+        """The gateway's URL, or empty while it is not listening."""
         self.why_closed = ""
-        """Why nobody can."""
+        """Why it is not listening."""
         self._config = config
         self._listener: socket.socket | None = None
         self._child: _Child | None = None
@@ -59,7 +58,7 @@ class GatewayProcesses:
         return config.s3.listen if self._section == "s3" else config.gateway.listen
 
     def start(self) -> None:
-        """Begin to listen. A port that somebody else has fails nobody: it is tried again."""
+        """Start listening. A port that is in use is not an error: the bind is retried."""
         address = self._address(self._config)
         self.why_closed = "" if address else f"[{self._section}] listen is empty"
         if address:
@@ -68,7 +67,7 @@ class GatewayProcesses:
             self._group.supervise(self._section, self._serve)
 
     def _serve(self) -> None:
-        """Raises when the process has ended, so that one which keeps ending is a worker that keeps failing."""
+        """Run the process. Raises when it exits, so that a crash loop shows up as a repeatedly failing worker."""
         while self._listener is None:
             green.sleep(AGAIN_S)
             self._listen()
@@ -107,7 +106,7 @@ class GatewayProcesses:
         }).encode()
 
     def renew(self, config: Config) -> None:
-        """Serve by another configuration. Requests in work go on, unless the door moves."""
+        """Apply a new configuration. In-flight requests continue, unless the address changes or TLS is toggled."""
         old, self._config = self._config, config
         is_moved = self._address(old) != self._address(config)
         if is_moved or (old.gateway.tls_cert is None) != (config.gateway.tls_cert is None):
@@ -117,17 +116,17 @@ class GatewayProcesses:
             self._child.tell(self._orders())
 
     def drain(self) -> None:
-        """Take no new request; those in work go on until `stop`."""
+        """Stop accepting requests. In-flight requests continue until `stop`."""
         self._group.close()
         if self._child is not None:
             self._child.let_go()
 
     def is_at_work(self) -> bool:
-        """After `drain`: is there still a request in work?"""
+        """After `drain`, return whether the process is still finishing requests."""
         return self._child is not None and self._child.is_running()
 
     def stop(self) -> None:
-        """Listen no longer, and end the process."""
+        """Stop the process and close the listening socket."""
         self._group.close()
         if self._child is not None:
             self._child.end()
@@ -138,14 +137,14 @@ class GatewayProcesses:
 
 
 class _Child:
-    """The process that serves."""
+    """A running gateway process."""
 
     def __init__(self, listener: socket.socket, orders: bytes) -> None:
         theirs, leash = os.pipe()
         package = str(Path(__file__).resolve().parents[2])
         words = [sys.executable, "-P", "-X", "utf8", "-c", PROGRAM, package]
         try:
-            # Not by fork: a copy of this process would have its threads' locks, and run Python before exec.
+            # Avoid fork: the child would inherit locks held by other threads, and run Python before exec.
             self._pid: int | None = os.posix_spawn(sys.executable, words, os.environ, file_actions=[
                 (os.POSIX_SPAWN_DUP2, theirs, 0), (os.POSIX_SPAWN_DUP2, listener.fileno(), LISTENER_FD),
             ])
@@ -158,29 +157,29 @@ class _Child:
         self.tell(orders)
 
     def tell(self, orders: bytes) -> None:
-        """From now on these hold."""
+        """Send a new configuration to the process."""
         if self._leash is not None:
-            with contextlib.suppress(BrokenPipeError):  # it has just ended; the next one gets them
+            with contextlib.suppress(BrokenPipeError):  # it has just exited; its successor gets the configuration
                 os.write(self._leash, orders + b"\n")
 
     def is_running(self) -> bool:
-        """Look after it; what it leaves behind goes with it."""
+        """Return whether the process is running. If it has exited, reap it and close its pipe."""
         if self._pid is not None and os.waitpid(self._pid, os.WNOHANG) != (0, 0):
             self._pid = None
             self.let_go()
         return self._pid is not None
 
     def let_go(self) -> None:
-        """Have it take no new request, and end when it has finished those in work."""
+        """Close the pipe, so that the process accepts no new requests and exits after the in-flight ones."""
         if self._leash is not None:
             os.close(self._leash)
             self._leash = None
 
     def end(self) -> None:
-        """Let it go, and see to it that it ends."""
+        """Ask the process to exit and wait for it, killing it after STOP_S."""
         self.let_go()
         end = time.monotonic() + STOP_S
         while self.is_running():
             if time.monotonic() > end and self._pid is not None:
-                os.kill(self._pid, signal.SIGKILL)  # it is our child, and not waited for yet: the id is still its own
+                os.kill(self._pid, signal.SIGKILL)  # the child is not reaped yet, so its PID cannot have been reused
             green.sleep(0.02)

@@ -1,4 +1,4 @@
-"""The composition root: builds a node from its configuration, starts it, drains it, stops it."""
+"""The composition root: builds a node from its configuration, and starts, drains and stops it."""
 
 from __future__ import annotations
 
@@ -56,17 +56,17 @@ log = logging.getLogger(__name__)
 SAVE_S = 5.0
 SAVE_DEAD_S = 30.0
 RECOUNT_S = 600.0
-"""After a count that failed: each one looks at every file up to the one that cannot be looked at."""
+"""Delay after a failed recount, since each attempt scans every file up to the unreadable one."""
 PLACEMENT_S = 1.0
 DELAY_S = 0.5
-"""How often it is measured how late the hub is."""
+"""How often the latency of the gevent hub is sampled."""
 DRAIN_STEP_S = 0.02
 LEAVE_S = 4.0
-"""A drained node that stops may just have heard of a store that the others do not hold yet: it looks for so long."""
+"""How long a drained node waits at shutdown, in case it has just learned of blocks that others do not have yet."""
 
 
 class Node:
-    """One running node. `start` returns when it listens; `wait` returns when it has stopped."""
+    """A running node. `start` returns once it is listening, and `wait` returns once it has stopped."""
 
     def __init__(self, config: Config) -> None:
         green.check_patched()
@@ -83,7 +83,7 @@ class Node:
     # --- start ---------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Open the store, bind, and begin to talk. Raises P2pfsError with what to do about it."""
+        """Open the store, bind the sockets and start all workers. Raises P2pfsError with advice for the operator."""
         started = time.time()
         look_for_data(self.config)
         prepare_data_dir(self._data_dir)
@@ -204,7 +204,8 @@ class Node:
             small=SmallReader(local, cluster, fetcher, own, self._copies),
             audit=Audit(local, cluster, fetcher, replicator, anti_entropy, contents, lambda: self.config),
             scrub=Scrub(local, self._data_dir, lambda: self.config, (pinning.check, ledger.scrub)),
-            traffic=TrafficLog(), invitations=self._invitations, doors=GatewayProcesses(config), s3_door=GatewayProcesses(config, "s3"),
+            traffic=TrafficLog(), invitations=self._invitations,
+            doors=GatewayProcesses(config), s3_door=GatewayProcesses(config, "s3"),
         )
 
     def _copies(self) -> int:
@@ -249,7 +250,7 @@ class Node:
         self._members_changed = True
         self._tell_server()
         if not all(change.old for change in changes):
-            # Before anybody counts on it: a node that forgets the others would take itself for a cluster of one.
+            # Save a new member immediately: a node that forgot the others would act as a cluster of one.
             self._save_members()
         for change in changes:
             if change.new == "alive" and change.old != "alive":
@@ -275,17 +276,17 @@ class Node:
         self._fail("identity", error)
 
     def _fail(self, name: str, error: BaseException) -> None:
-        """A greenlet that the node cannot do without has ended: so does the node, with its error."""
+        """Stop the node with the error of an essential greenlet."""
         if self._failure is None:
             self._failure = error
         self._over.set()
 
     def _recount(self) -> float:
-        if self.services.cluster.takes_nothing:  # nothing is in an empty mount point, and the figures are for later
+        if self.services.cluster.takes_nothing:  # the mount point may be empty; count later
             return RECOUNT_S
         try:
             self.services.local.count()
-        except errors.Interrupted:  # the node stops
+        except errors.Interrupted:  # the node is stopping
             return RECOUNT_S
         except errors.P2pfsError as error:
             log.warning("what is stored cannot be counted: %s; again in %g s", error, RECOUNT_S)
@@ -293,18 +294,18 @@ class Node:
         return 24 * 3600.0
 
     def _save_members(self) -> float:
-        # One at a time: a second writer would spoil the first one's file, or put older rows over newer ones.
+        # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
         with self._saving:
             self._save_members_now()
         return SAVE_S
 
     def _save_members_now(self) -> None:
         if self.services.cluster.has_lost_members and self.services.cluster.knows_nobody:
-            return  # an empty list would say that this node is alone
-        # Of the dead it is kept for how long they are: a restart must not begin their `out_after` anew.
+            return  # an empty list would claim that this node is alone
+        # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
         is_old = time.monotonic() - self._saved_at > SAVE_DEAD_S
         is_due = self._members_changed or (is_old and self.services.cluster.absent())
-        if is_due and not self.services.cluster.membership.me.fault:  # nothing goes into an empty mount point
+        if is_due and not self.services.cluster.membership.me.fault:  # never write into an empty mount point
             self._members_changed = False
             self._saved_at = time.monotonic()
             rows = self.services.cluster.membership.snapshot()[1:]
@@ -315,17 +316,17 @@ class Node:
                 log.warning("the list of members cannot be kept: %s", error)
 
     def _refresh_placement(self) -> float:
-        # A member that stays dead loses its shards at `out_after`, without any row changing.
+        # A dead member loses its shards after `out_after`, without any change to its record.
         self.services.cluster.changed()
         return PLACEMENT_S
 
     def reload(self, config: Config) -> None:
-        """Take over what can change while running. Raises P2pfsError, and nothing has changed then."""
+        """Apply the settings that can change at runtime. Raises P2pfsError, in which case nothing has changed."""
         clusters, role = self.identity.clusters, self.config.node.control_rights
         replicas = self.config.cluster.replicas
         self.services.local.run(self.identity.prepare, config)()
         if set(clusters) - set(self.identity.clusters):
-            # Who was let in by the secret that is gone has to come again, with another one; and so have we.
+            # Connections that were authenticated with a removed secret must reconnect, in both directions.
             self.services.cluster.peers.retire()
             log.info("a secret is not accepted any more: %d connections under it end", self._server.retire())
         self.services.local.run(self._invitations.load, self.identity.clusters)
@@ -344,17 +345,17 @@ class Node:
         self.services.s3_door.renew(config)
 
     def wait(self) -> None:
-        """Until the node is stopped; raises the error of a part that it cannot do without."""
+        """Block until the node has stopped. Raises the error of an essential component that failed."""
         self._over.wait()
         if self._failure is not None:
             raise self._failure
 
-    # --- the end -------------------------------------------------------------------------------------
+    # --- shutdown ------------------------------------------------------------------------------------
 
     def drain(self, grace_s: float) -> None:
-        """Take no new connection or request; give what runs some time to end.
+        """Stop accepting connections and requests, and give running ones up to `grace_s` to finish.
 
-        The HTTP processes come first: one download takes many requests of theirs to this node.
+        The gateways drain first, because one HTTP download makes many requests to this node.
         """
         end = time.monotonic() + grace_s
         doors = (self.services.doors, self.services.s3_door)
@@ -365,14 +366,14 @@ class Node:
         self._server.drain(max(0.0, end - time.monotonic()))
 
     def _leave(self) -> None:
-        """A node that was drained goes for good: nobody has to strike it."""
+        """Leave the cluster permanently if this node is drained, so that the operator need not `forget` it."""
         if await_drained(self.services, LEAVE_S):
             self.services.gossip.leave()
 
     def stop(self) -> None:
-        """Close everything. What was acknowledged is on disk already; nothing has to be saved for safety.
+        """Close everything. Acknowledged data is already on disk, so durability does not depend on this.
 
-        A step that fails, on a full disk say, is logged, and the others follow.
+        If a step fails, for example on a full disk, the error is logged and the remaining steps still run.
         """
         services = self.services
         steps: list[Callable[[], object]] = [
