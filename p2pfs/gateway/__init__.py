@@ -1,1 +1,1 @@
-"""What HTTP clients find: a process beside the node that serves them, and asks the node like any other client."""
+"""The HTTP and S3 gateways. Each runs in a process beside the node and talks to the node like any other client."""

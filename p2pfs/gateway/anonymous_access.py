@@ -1,6 +1,6 @@
-"""What `[gateway] anonymous = read` does not open: objects behind a public access block or a Deny.
+"""Enforces public access blocks and policy Deny statements on the reads that `[gateway] anonymous = read` allows.
 
-Routes get this client instead of the plain one, so the check holds wherever a name is resolved.
+Handlers get this client instead of the plain one, so the check applies wherever a name is resolved.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PAGE = 200
 
 
 class GuardedNode(NodeClient):
-    """The node's client for one request. A caller with a token is not restricted."""
+    """A node client for one request. A caller with a token is not restricted."""
 
     def __init__(self, node: NodeClient, request: Request, is_anonymous: Callable[[], bool]) -> None:
         vars(self).update(vars(node))  # shares its connections and caches
@@ -37,7 +37,7 @@ class GuardedNode(NodeClient):
         self._buckets: dict[str, Bucket | None] = {}
 
     def resolve(self, ref: str) -> Resolved:
-        """Raises Forbidden, also for a missing object, so that keys cannot be probed."""
+        """Resolve a REF. Raises Forbidden even for a missing object, so that keys cannot be probed."""
         if not self._is_guarded(ref):
             return super().resolve(ref)
         try:
@@ -50,19 +50,19 @@ class GuardedNode(NodeClient):
         return found
 
     def stat(self, ref: Ref) -> Stat:
-        """Raises Forbidden."""
+        """Like `NodeClient.stat`, but raises Forbidden if the caller may not read the object."""
         if self._may_be_object(ref_text(ref)):
             self._need("GetObject", ref_text(ref))
         return super().stat(ref)
 
     def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
-        """Raises Forbidden."""
+        """Like `NodeClient.explain`, but raises Forbidden if the caller may not read the object."""
         if self._may_be_object(ref_text(ref)):
             self._need("GetObject", ref_text(ref))
         return super().explain(ref)
 
     def ls(self, ref: Ref) -> Answers[Entry, bytes]:
-        """An entry's CID gives access to its content, so objects that may not be read are left out."""
+        """List entries, omitting objects that the caller may not read, because a CID gives access to the content."""
         entries = super().ls(ref)
         if not self._may_be_object(ref_text(ref)):
             return entries
@@ -76,14 +76,14 @@ class GuardedNode(NodeClient):
         return Answers(readable())
 
     def transfers(self) -> list[Transfer]:
-        """Without names if any bucket is restricted: an S3 download is named by the object's CID."""
+        """List transfers. Names are blanked if any bucket is restricted, because an S3 download is named by its CID."""
         found = super().transfers()
         if found and self._is_anonymous() and self._has_restricted_bucket():
             return [it._replace(name="") for it in found]
         return found
 
     def status(self) -> Status:
-        """Without the names and CIDs of damaged objects in restricted buckets."""
+        """Return the status without the names and CIDs of damaged objects in restricted buckets."""
         found = super().status()
         if not found.lost_pins or not self._is_anonymous():
             return found
@@ -92,7 +92,7 @@ class GuardedNode(NodeClient):
         ])
 
     def may_show(self, name: str) -> bool:
-        """May a listing contain this name and its CID?"""
+        """Return whether a listing may contain this name and its CID."""
         if not name.startswith(SCHEME) or not self._is_anonymous():
             return True
         bucket, _, key = name.removeprefix(SCHEME).partition("/")
@@ -116,7 +116,7 @@ class GuardedNode(NodeClient):
                                    f"s3:{action}; send a token")
 
     def _allows(self, action: str, name: str, key: str) -> bool:
-        """`key` is the prefix of a listing."""
+        """Return whether an anonymous caller may perform the action. For a listing, `key` is the prefix."""
         bucket = self._bucket(name)
         if bucket is None:
             return True
@@ -144,7 +144,7 @@ class GuardedNode(NodeClient):
         return self._buckets[name]
 
     def _row(self, place: RowKey) -> Any:
-        # Looking up the name has just brought this node's replica up to date; and pins must not need a quorum.
+        # A local read is enough: the name lookup has just updated this replica, and pins must not need a quorum.
         return self.rows(places=[place], is_old_enough=True)["places"][0]
 
     def _has_restricted_bucket(self) -> bool:

@@ -1,4 +1,4 @@
-"""The process behind the HTTP door. `p2pfs/node/gateway_process.py` starts it, gives it its orders, and has it end."""
+"""The entry point of a gateway process. `p2pfs/node/gateway_process.py` starts, configures and stops it."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ LISTENER_FD = 3
 
 
 def main() -> None:
-    """Serve until the node lets go of our standard input, then finish what is in work."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is the node's: it tells us
+    """Serve until the node closes our standard input, then finish the in-flight requests."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the node handles Ctrl-C and then stops this process
     leash = os.fdopen(0, "rb")
     orders = _orders(leash.readline())
     if orders is None:
-        sys.exit(0)  # the node was gone before it said anything
+        sys.exit(0)  # the node exited before sending the configuration
     tls = tls_context() if orders["tls_cert"] else None
     node = NodeClient(orders["control"])
     site = _site(orders["section"], node)
@@ -44,26 +44,26 @@ def main() -> None:
         server.proxies = Proxies(orders.get("trusted_proxies", ()))  # an older node may start a newer process
         if tls is not None:
             try:
-                tls.load_cert_chain(orders["tls_cert"], orders["tls_key"])  # for handshakes from now on
+                tls.load_cert_chain(orders["tls_cert"], orders["tls_key"])  # applies to new handshakes
             except OSError as error:
                 log.error("[gateway] tls_cert and tls_key cannot be used: %s", error)
 
     def finish() -> None:
-        FEED.close()  # who looks at the dashboard would keep us for all of the grace
+        FEED.close()  # open dashboard streams would use up the whole grace period
         server.finish()
 
     def end() -> None:
         finish()
-        os._exit(0)  # the leash still holds: without this the process would stay, and let nobody in
+        os._exit(0)  # stdin is still open, so the process would otherwise stay alive without accepting connections
 
     def check_accepting() -> float:
-        # The node sees only whether this process lives.
+        # The node only checks that this process is alive, so exit if the accept loop is failing.
         if any(worker.name == "http/accept" for worker in green.failing_workers()):
             end()
         return 1.0
 
     obey(orders)
-    gc.freeze()  # what is here by now stays: to look at it again takes 20 ms, in which nobody is served
+    gc.freeze()  # these objects live forever, and scanning them would block all requests for 20 ms
     server.start()
     green.Group("process").loop("check", check_accepting)
     green.on_signal(signal.SIGTERM, end)
@@ -74,7 +74,7 @@ def main() -> None:
 
 
 def _site(section: str, node: NodeClient) -> Router | S3Application:
-    """What is behind the door. Only that is imported."""
+    """Create the WSGI application for a configuration section, importing only that application."""
     if section == "s3":
         from p2pfs.gateway.s3.application import S3Application
 
@@ -85,7 +85,7 @@ def _site(section: str, node: NodeClient) -> Router | S3Application:
 
 
 def _orders(line: bytes) -> dict[str, Any] | None:
-    """What the node wants; None: it let go."""
+    """Parse a line of configuration from the node. Return None if the node closed the pipe."""
     if not line.endswith(b"\n"):
         return None
     orders = json.loads(line)

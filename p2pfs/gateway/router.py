@@ -1,4 +1,4 @@
-"""What is behind the door: a row for each room, the first whose path fits. What all answers have in common is here."""
+"""Routes HTTP gateway requests to the first mount whose path prefix matches, and adds the common response headers."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ log = logging.getLogger(__name__)
 
 
 class Mount(NamedTuple):
-    """Whatever begins with a path."""
+    """A handler for all paths with a given prefix."""
 
     path: str
     name: str
-    """For the metrics."""
+    """The route's label in metrics."""
     needs: Right
-    """Of everybody who comes here; a room may ask for more."""
+    """The right that every request needs. The handler may require more."""
     answer: Callable[[RequestContext], Response]
 
 
@@ -52,25 +52,25 @@ ROOMS = (
     Mount("/", "pages", NOTHING, assets.home),
 )
 HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer", "Server": "p2pfs"}
-"""Of every answer."""
+"""These headers are added to every response."""
 
 
 class Router:
-    """The WSGI application."""
+    """The WSGI application of the HTTP gateway."""
 
     admission: Authenticator
-    """Set before the first request; another one may follow."""
+    """Set by `obey` before the first request, and replaced when the configuration changes."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._repeats = ResponseCache()
 
     def obey(self, orders: dict[str, Any]) -> None:
-        """Take over what the configuration says."""
+        """Apply the configuration sent by the node."""
         self.admission = Authenticator(self._node, orders["anonymous"], orders["names"])
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        """Answer one request."""
+        """Handle one request, from the response cache if possible."""
         request = Request(environ)
         began = time.monotonic()
         visit = RequestContext(request, self._node, self.admission)
@@ -97,7 +97,7 @@ class Router:
             return room.answer(visit)
         except errors.P2pfsError as error:
             return refusal(error, visit.request)
-        except HTTPException as error:  # of a body or a header that werkzeug reads
+        except HTTPException as error:  # werkzeug could not parse the body or a header
             return refusal(errors.UsageError(error.description or error.name), visit.request, error.code)
         except Exception:
             log.exception("%s %s failed", visit.request.method, visit.request.path)

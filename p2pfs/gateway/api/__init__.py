@@ -1,7 +1,7 @@
-"""/api/v1/: what the command line does, for programs that speak HTTP.
+"""The JSON API under /api/v1/, which offers the command line's operations over HTTP.
 
-`routes.py` has a row for each thing that can be asked. Who may, what is a good question, the OpenAPI document and the
-page for people follow from it.
+`routes.py` declares every endpoint. Authorization, parameter validation, the OpenAPI document and the HTML reference
+are all derived from that table.
 """
 
 from p2pfs.gateway.api.dispatch import answer

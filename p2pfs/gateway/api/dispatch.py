@@ -1,4 +1,4 @@
-"""From a request to a row of the table, and from what its function gives to a response."""
+"""Matches an API request to a route, calls its handler and turns the result into a response."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from p2pfs.gateway.common.request_context import RequestContext
 GATHERED_BYTES = 64 * 1024
 JSON = "application/json"
 _ABOUT = {"": openapi.page, "openapi.json": openapi.openapi}
-"""What tells of the table itself, to everybody."""
+"""Endpoints that describe the API itself. They need no authentication."""
 
 
 def answer(visit: RequestContext) -> Response:
-    """Anything below /api/."""
+    """Handle any request under /api/."""
     version, first, *rest = [*visit.words[1:], "", ""][: max(2, len(visit.words) - 1)]
     routes = {route.method: route for route in ROUTES if route.first == first and bool(route.word) == bool(rest)}
     if version == "v1" and first in _ABOUT and not rest:
@@ -40,7 +40,7 @@ def answer(visit: RequestContext) -> Response:
     try:
         return _respond(route, route.run(Question(visit, "/".join(rest), _query(route, visit))))
     except errors.Corrupt as error:
-        # Of bytes that came with the request it is the sender's.
+        # If the corrupt data came in the request body, it is a client error.
         return refusal(error, visit.request, 400 if route.takes else None)
 
 
@@ -55,7 +55,7 @@ def _other_method(visit: RequestContext, allowed: list[str]) -> Response:
 
 
 def _query(route: Route, visit: RequestContext) -> dict[str, Any]:
-    """The parameters. Raises UsageError for one that is unknown or given twice: it would do nothing, and not say so."""
+    """Parse the query. An unknown or repeated parameter raises UsageError, since it would be silently ignored."""
     known = {parameter.name: parameter for parameter in route.parameters}
     given: dict[str, Any] = {}
     for name, text in visit.request.args.items(multi=True):
@@ -75,7 +75,7 @@ def _respond(route: Route, found: Any) -> Response:
 
 
 def _first_drawn(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """The same, begun: an error at the start is one that can still be told."""
+    """Fetch the first chunk eagerly, so that an error at the start can still become an error response."""
     first = next(pieces)
 
     def both() -> Iterator[bytes]:

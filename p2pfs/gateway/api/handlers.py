@@ -1,4 +1,4 @@
-"""Routes that bring, give and remove content."""
+"""API handlers that upload, download, remove and restore content."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from p2pfs.gateway.http.streaming import Content
 
 
 def ref_of(question: Question) -> str:
-    """The REF in the path. Raises UsageError for a link: its key must not get here."""
+    """Return the REF in the path. Raises UsageError for an encrypted link, whose key must stay with the client."""
     if is_link(question.word):
         raise errors.UsageError("what is encrypted is opened by the client: p2pfs-cli takes links, HTTP does not")
     return question.word
 
 
 def get(question: Question) -> Response:
-    """A file, or a range of it."""
+    """Serve a file or a byte range of it."""
     request, node = question.visit.request, question.visit.node
     found = node.resolve(ref_of(question))
     if found.type != "file" or found.size is None:
@@ -36,7 +36,7 @@ def get(question: Question) -> Response:
     current = Validators(str(found.cid))
     headers = {
         "ETag": f'"{found.cid}"', "Accept-Ranges": "bytes", "Cache-Control": "no-cache",
-        # What somebody stored must not run as a page of this door, with the cookie of who looks at it.
+        # Stored content must not run as a page in the gateway's origin, where it could use the viewer's cookie.
         "Content-Disposition": f"attachment; filename*=UTF-8''{_file_name(question.word)}",
         "Content-Security-Policy": "sandbox; default-src 'none'",
     }
@@ -66,7 +66,8 @@ def _file_name(ref: str) -> str:
 
 
 def put(question: Question) -> Response:
-    """Store the body. Only what came whole, and is what it should be, gets a pin."""
+    """Store the request body. It is pinned only if it arrives complete and passes the digest and precondition checks.
+    """
     request, node, name = question.visit.request, question.visit.node, question.word
     check_form(request)
     sha256 = wanted_sha256(request, question.query.pop("sha256", None))
@@ -77,23 +78,23 @@ def put(question: Question) -> Response:
 
 
 def import_car(question: Question) -> Imported:
-    """Take in the CAR in the body."""
+    """Import the CAR in the request body."""
     check_form(question.visit.request)
     upload = Upload(question.visit.request.environ["wsgi.input"])
     return question.visit.node.take_in(upload.pieces, {**question.query, "role": _role(question)})
 
 
 def _role(question: Question) -> str:
-    """For whom the node does it: by its control socket, this door could do more than the visitor may."""
+    """Return the caller's role for the node to enforce, since the gateway's control socket has more rights."""
     return next(role for role in reversed(ROLES) if ROLES[role] in question.visit.rights)
 
 
 def remove(question: Question) -> list[Removed]:
-    """Remove pins."""
+    """Remove the pins that the REF names, subject to If-Match and If-None-Match."""
     with holding(question.visit.request, question.visit.node, ref_of(question)):
         return question.visit.node.remove(question.word)
 
 
 def restore(question: Question) -> list[Restored]:
-    """Undo that."""
+    """Restore removed pins."""
     return question.visit.node.restore(ref_of(question))

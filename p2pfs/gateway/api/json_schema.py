@@ -1,4 +1,4 @@
-"""JSON Schema of the tuples that nodes answer with, with the words that their source has for each field."""
+"""Generates JSON Schema for the named tuples that nodes return, using field docstrings as descriptions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PLAIN: dict[Any, dict[str, Any]] = {
 
 
 def schema(hint: Any, named: dict[str, Any]) -> dict[str, Any]:
-    """The schema of a type; those of tuples go into `named`, by their names."""
+    """Return the schema of a type. Schemas of named tuples are added to `named` by class name and referenced."""
     if hint in PLAIN:
         return PLAIN[hint]
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
@@ -31,7 +31,7 @@ def schema(hint: Any, named: dict[str, Any]) -> dict[str, Any]:
         return {"anyOf": [schema(inner[0], named), {"type": "null"}]}
     name = hint.__name__
     if name not in named:
-        named[name] = {}  # for one that has itself inside
+        named[name] = {}  # placeholder that stops recursive types
         told = _told(hint)
         fields = {field: schema(kind, named) for field, kind in typing.get_type_hints(hint).items()}
         named[name] = {
@@ -42,12 +42,12 @@ def schema(hint: Any, named: dict[str, Any]) -> dict[str, Any]:
 
 
 def with_words(found: dict[str, Any], words: str | None) -> dict[str, Any]:
-    """The schema, saying what it is."""
+    """Return the schema with `words` as its description, if given."""
     return found if words is None else {**found, "description": words}
 
 
 def _told(shape: type) -> dict[str, str]:
-    """The text below each field."""
+    """Return the docstring of each field, including inherited fields."""
     found: dict[str, str] = {}
     for cls in reversed(shape.__mro__):
         if cls.__module__.startswith("p2pfs."):
@@ -57,7 +57,7 @@ def _told(shape: type) -> dict[str, str]:
 
 @functools.cache
 def _texts(module: str) -> dict[str, dict[str, str]]:
-    """Class, field, text."""
+    """Return the field docstrings in a module's source, by class name and field name."""
     try:
         tree = ast.parse(inspect.getsource(sys.modules[module]))
     except OSError:  # installed without its source

@@ -1,4 +1,4 @@
-"""The table of routes for programs, as OpenAPI 3.1, and for people, as a page that needs nothing from elsewhere."""
+"""Renders the route table as an OpenAPI 3.1 document and as a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ REF in a path may have slashes; other characters are percent-encoded. Errors are
 
 
 def role_for(needs: Right) -> str:
-    """The least role that may."""
+    """Return the least privileged role that has these rights."""
     return next(name for name, rights in ROLES.items() if needs in rights)
 
 
 @functools.cache
 def page(routes: tuple[Route, ...]) -> tuple[str, str]:
-    """For people."""
+    """Return the HTML reference page and its content type."""
     rows = "".join(
         f"\n<tr><td><code>{route.method} /api/v1/{html.escape(route.path)}</code><td>{role_for(route.needs)}"
         f"<td>{html.escape(route.summary)}" + "".join(
@@ -56,13 +56,13 @@ def page(routes: tuple[Route, ...]) -> tuple[str, str]:
 
 
 def options(route: Route) -> list[tuple[str, str]]:
-    """What can be given with a request, and what it does."""
+    """Return the route's query parameters and headers, each with its description."""
     return [*((f"?{one.name}=", one.summary) for one in route.parameters), *((f"{a}:", b) for a, b in route.headers)]
 
 
 @functools.cache
 def openapi(routes: tuple[Route, ...]) -> tuple[str, str]:
-    """For programs."""
+    """Return the OpenAPI document and its content type."""
     named: dict[str, Any] = {"Error": ERROR}
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
@@ -103,7 +103,7 @@ def _operation(route: Route, named: dict[str, Any]) -> dict[str, Any]:
         },
     }
     if route.takes:
-        # Not required: to HTTP an empty file is no body.
+        # The body is optional, because HTTP does not distinguish an empty file from no body.
         operation["requestBody"] = {"content": {kind: {"schema": BINARY} for kind in route.takes}}
     return operation
 

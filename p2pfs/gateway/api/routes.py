@@ -1,4 +1,4 @@
-"""Everything that the API can be asked, a row each."""
+"""The route table of the API, with one entry per endpoint."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a row of the API's table is made of."""
+"""The types that make up the API's route table."""
 
 from __future__ import annotations
 
@@ -12,20 +12,20 @@ from p2pfs.gateway.common.request_context import RequestContext
 
 
 class Parameter(NamedTuple):
-    """A word of the query: `?limit=10`."""
+    """A query parameter, such as `?limit=10`."""
 
     name: str
     kind: type
     """`str`, `int` or `bool`."""
     summary: str
     least: int = 0
-    """Of a number."""
+    """The minimum value of an `int` parameter."""
     most: int | None = None
     pattern: str | None = None
     choices: tuple[str, ...] = ()
 
     def parse(self, text: str) -> Any:
-        """The value. Raises UsageError."""
+        """Convert and validate the parameter's value. Raises UsageError."""
         if self.kind is bool:
             if text not in ("true", "false"):
                 raise errors.UsageError(f"{self.name} is true or false")
@@ -44,7 +44,7 @@ class Parameter(NamedTuple):
 
 
 class Stream(NamedTuple):
-    """An answer as long as it takes: a JSON array, or an object with one and, behind it, what its rows add up to."""
+    """A streamed response: a JSON array of rows, or an object with that array followed by summary fields."""
 
     row: type
     rows: str = ""
@@ -52,42 +52,42 @@ class Stream(NamedTuple):
 
 
 class Question(NamedTuple):
-    """What a route's function is given."""
+    """The argument passed to a route's handler."""
 
     visit: RequestContext
     word: str
-    """The rest of the path, decoded: a REF or name."""
+    """The rest of the path, decoded: a REF or a name."""
     query: dict[str, Any]
-    """The parameters that were given."""
+    """The parsed query parameters that the request contains."""
 
 
 class Route(NamedTuple):
-    """One thing that can be asked."""
+    """One API endpoint."""
 
     method: str
     path: str
-    """Below /api/v1/. What stands in braces is all the rest, slashes too."""
+    """The path under /api/v1/. A placeholder in braces matches the whole remainder, including slashes."""
     needs: Right
     run: Callable[[Question], Any]
-    """Gives a tuple of `client/answers.py` or `reports.py`, a list of them, or a Response."""
+    """The handler. It returns a named tuple from `client/answers.py` or `reports.py`, a list of them, or a Response."""
     summary: str
     gives: Any
-    """The type of that, a `Stream`, or a media type."""
+    """The handler's result type, a `Stream`, or a media type."""
     parameters: tuple[Parameter, ...] = ()
     takes: tuple[str, ...] = ()
-    """Media types of the request's body; others are taken, too."""
+    """The documented media types of the request body. Other types are accepted too."""
     status: int = 200
     also: tuple[int, ...] = ()
-    """Other statuses that come with such an answer."""
+    """Other status codes that have the same kind of response body."""
     headers: tuple[tuple[str, str], ...] = ()
-    """Of the request, with what they do."""
+    """The supported request headers, each with its description."""
 
     @property
     def first(self) -> str:
-        """The path's first word, which with the method is all that tells routes apart."""
+        """The first path segment. Routes are distinguished by this segment and the method."""
         return self.path.partition("/")[0]
 
     @property
     def word(self) -> str:
-        """What the rest of the path is called; empty: there is none."""
+        """The name of the path's placeholder, or an empty string if it has none."""
         return self.path.partition("{")[2].rstrip("}")

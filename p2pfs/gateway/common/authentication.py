@@ -1,4 +1,4 @@
-"""Who comes in: a token in the header `Authorization`, or in the cookie that a browser got for one."""
+"""Authenticates HTTP requests by a bearer token in the `Authorization` header or in a browser's login cookie."""
 
 from __future__ import annotations
 
@@ -23,41 +23,41 @@ SAFE = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
 def cookie_name(request: Request) -> str:
-    """Browsers send a cookie to all ports of a host: each node has one of its own."""
+    """Return a cookie name that includes the port, because browsers send a cookie to every port of a host."""
     return f"p2pfs-{request.host.rpartition(':')[2] if ':' in request.host else 'door'}"
 
 
 class Authenticator:
-    """Turns what a request shows into rights."""
+    """Maps the credentials of a request to rights."""
 
     def __init__(self, node: NodeClient, anonymous: str, names: str = "") -> None:
-        """`names`: under which somebody may come without a token, besides those that only a local network has."""
+        """`names` lists the host names, besides local ones, under which anonymous access is allowed."""
         self._node = node
         self._names = frozenset(names.split())
         self._is_told = False
         self.everybody = ROLES.get(anonymous, Right(0))
-        """What one may who shows nothing."""
+        """The rights of an anonymous caller."""
         self._known: TtlCache[Right] = TtlCache(MAX_TOKENS)
 
     def rights(self, request: Request) -> Right:
-        """What the sender may. Raises IdentityRefused for a token that is none, Forbidden for another site's page."""
+        """Return the caller's rights. Raises IdentityRefused for an invalid token, Forbidden for a cross-site write."""
         rights = self._authenticate(request)
         return self._of_anybody(request) if rights is None else rights
 
     def is_anonymous(self, request: Request) -> bool:
-        """Does the request come without a valid token? Raises as `rights`."""
+        """Return whether the request has no valid token. Raises the same errors as `rights`."""
         return self._authenticate(request) is None
 
     def _authenticate(self, request: Request) -> Right | None:
         authorization = request.headers.get("Authorization")
-        if authorization is not None:  # werkzeug takes one that it cannot read for none
+        if authorization is not None:  # werkzeug would treat a header that it cannot parse as absent
             scheme, _, token = authorization.strip().partition(" ")
             if scheme.lower() != "bearer" or not token.strip():
                 raise errors.IdentityRefused(
                     f"{scheme[:20]!r} lets nobody in here; `Authorization: Bearer TOKEN` does, and p2pfs-cli token "
                     "prints one"
                 )
-            return self._of_token(token.strip())  # no browser sends it by itself, so no page is behind this
+            return self._of_token(token.strip())  # browsers never add this header themselves, so there is no CSRF risk
         cookie = request.cookies.get(cookie_name(request)) if "Cookie" in request.headers else None
         if request.method not in SAFE:
             _check_origin(request, has_cookie=cookie is not None)
@@ -66,10 +66,10 @@ class Authenticator:
         try:
             return self._of_token(cookie)
         except errors.IdentityRefused:
-            return None  # an old cookie is no reason to refuse what everybody may have
+            return None  # a stale cookie must not block anonymous access
 
     def _of_anybody(self, request: Request) -> Right:
-        """Of who shows nothing. A page elsewhere may have its own name point here, and be the one that reads."""
+        """Return the anonymous rights, but only under a local or configured host name, to prevent DNS rebinding."""
         name = _host(request)
         if not self.everybody or _is_local(name) or name in self._names:
             return self.everybody
@@ -88,14 +88,15 @@ class Authenticator:
 
 
 def _host(request: Request) -> str:
-    """What the visitor calls us, without the port."""
+    """Return the host name that the client used, without the port."""
     host = request.host.lower()
     return host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0].rstrip(".")
 
 
 @functools.lru_cache(100)
 def _is_local(name: str) -> bool:
-    """An address, or a name that no stranger can make: it has no dot, or an end that is reserved for local networks."""
+    """Return whether the name is outside public DNS: an IP address, a name without a dot, or a reserved local domain.
+    """
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)
         return True
@@ -103,15 +104,15 @@ def _is_local(name: str) -> bool:
 
 
 def _check_origin(request: Request, has_cookie: bool) -> None:
-    """A browser sends our cookie, and reaches what only this machine does, whoever's page asks it to.
+    """Protect against CSRF: any site can make a browser send our cookie, or reach a server that is only local.
 
-    Only our own pages may change anything so. Without a cookie, who names no origin is a program.
+    Only same-origin pages may make changes. A request with neither a cookie nor an Origin header is not from a browser.
     """
     origin = request.headers.get("Origin")
     if origin is None and not has_cookie:
         return
     scheme, _, host = (origin or "").partition("://")
-    is_ours = host == request.host and scheme in ("https", request.scheme)  # https: a proxy may have taken it off
+    is_ours = host == request.host and scheme in ("https", request.scheme)  # a proxy may have terminated TLS
     if not is_ours or request.headers.get("Sec-Fetch-Site", "same-origin") != "same-origin":
         raise errors.Forbidden(
             f"a page of {(origin or 'an unnamed site')[:200]} may change nothing at {request.host}; programs send a "

@@ -1,4 +1,4 @@
-"""What an error is to HTTP: one row a class of `errors.py`; a class without one has that of its parent."""
+"""Maps the exception classes of `errors.py` to HTTP responses. An unlisted class gets the status of its parent."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from p2pfs import errors
 
 
 class ConditionFailed(errors.Refused):
-    """`If-Match` or `If-None-Match` does not hold."""
+    """An `If-Match` or `If-None-Match` precondition failed."""
 
 
 STATUS: dict[type[errors.P2pfsError], int] = {
@@ -34,16 +34,16 @@ STATUS: dict[type[errors.P2pfsError], int] = {
     ConditionFailed: 412,
 }
 RETRY_S = 5
-"""What `Retry-After` says where the same request may succeed later."""
+"""The `Retry-After` value of a 503 response."""
 
 
 def status_of(error: errors.P2pfsError) -> int:
-    """The status code."""
+    """Return the HTTP status code of the error's nearest listed class."""
     return next(STATUS[kind] for kind in type(error).__mro__ if kind in STATUS)
 
 
 def refusal(error: errors.P2pfsError, request: Request | None = None, status: int | None = None) -> Response:
-    """The answer: what happened, to what, and what to do about it. Plain text, but JSON to users of the API."""
+    """Build the error response: JSON for requests under /api/, plain text otherwise."""
     status = status or status_of(error)
     if request is not None and request.path.startswith("/api/"):
         body = json.dumps({"error": error.token, "message": str(error)}).encode()

@@ -1,4 +1,4 @@
-"""The node behind the doors: a client of its control socket, with the questions that only doors have."""
+"""The gateway's client for the node's control socket, with the requests that only gateways make."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ from p2pfs.gateway.common.ttl_cache import HOLDS_S, TtlCache
 from p2pfs.gateway.http.streaming import Stretch
 
 MAX_IDLE = 64
-"""Connections to the node that are kept between requests."""
+"""The maximum number of idle connections to the node that are kept between requests."""
 MAX_WAYS = 4096
 FILES_BYTES = 8 * 1024 * 1024
 ENTRY_BYTES = 512
-"""What a file on the shelf takes beside its bytes."""
+"""The memory overhead of a cached file, in addition to its content."""
 CLOCK_S = 1.0
-"""For so long the node's time is carried on by the monotonic clock."""
+"""How long the node's time is extrapolated with the monotonic clock before it is fetched again."""
 
 
 class Admitted(NamedTuple):
-    """What a token allows."""
+    """The ID, role and expiry of a valid token."""
 
     id: str
     role: str
@@ -41,39 +41,39 @@ class Admitted(NamedTuple):
 
 
 class Resolved(NamedTuple):
-    """What a REF means."""
+    """The result of resolving a REF."""
 
     cid: CID
     type: str
     size: int | None
-    """Bytes of a file, or of a link's target."""
+    """The size in bytes of a file, or of a symlink's target path."""
     trail: list[CID]
-    """The root, and what each name on the path led to."""
+    """The root CID, followed by the CID of each path segment."""
     is_object: bool = False
-    """The REF names an object in a bucket."""
+    """Whether the REF names an object in a bucket."""
 
 
 class Poured(NamedTuple):
-    """The end of a POUR."""
+    """The result of a POUR request, in which the node writes directly to the client's socket."""
 
     sent: int
     is_gone: bool
 
 
 class Page(NamedTuple):
-    """Some pins, newest first."""
+    """One page of pins, newest first."""
 
     pins: list[PinRow]
     next: str | None
-    """What gives the next ones as `after`; null when these were the last."""
+    """The value to pass as `after` to get the next page; null on the last page."""
 
 
 Pieces = Callable[[Callable[[], None]], Generator[bytes, None, None]]
-"""Gives content as it comes, and calls what it is given while none does: the node takes silence for an end."""
+"""Yields content as it arrives. While it waits it calls the given keep-alive, since the node drops a silent upload."""
 
 
 class NodeClient(Client):
-    """Safe to use from all greenlets at once. Raises P2pfsError only."""
+    """A client that all greenlets can share. It raises only P2pfsError."""
 
     def __init__(self, address: str) -> None:
         super().__init__(address)
@@ -83,18 +83,18 @@ class NodeClient(Client):
         self._clock: TtlCache[float] = TtlCache(1)
 
     def admit(self, token: str) -> Admitted:
-        """What somebody may who shows this. Raises IdentityRefused, Forbidden."""
+        """Validate a token with the node. Raises IdentityRefused or Forbidden."""
         return parse_line(Admitted, self._calls.body(self._deadline(), "ADMIT", wire.dump_json({"token": token})))
 
     def resolve(self, ref: str) -> Resolved:
-        """What a REF means; no more is read than the way there. What begins with a CID is remembered for a moment."""
+        """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""
         known = self._ways.await_answer(ref)
         if known is None and not begins_with_cid(ref):
             return self._resolve(ref)
         if known is None:
             with self._ways.asking(ref):
                 known = self._resolve(ref)
-                self._ways.keep(ref, known, holds_s=HOLDS_S / 2)  # answers made of it may be kept as long again
+                self._ways.keep(ref, known, holds_s=HOLDS_S / 2)  # the response cache may add the other half
         return known
 
     def _resolve(self, ref: str) -> Resolved:
@@ -105,7 +105,7 @@ class NodeClient(Client):
         return answer.end
 
     def read(self, ref: Ref, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
-        """As of any client; a small file that was resolved just now is here already."""
+        """Like `Client.read`, but a small file that was just resolved is served from the cache."""
         data = self._files.find(str(ref))
         if data is None and length is not None:
             return Stretch(super().read(ref, offset, length), partial(self._pour, str(ref), offset, length))
@@ -114,31 +114,31 @@ class NodeClient(Client):
         return iter([data[offset : None if length is None else offset + length]])
 
     def _pour(self, ref: str, offset: int, length: int, client: socket.socket) -> int:
-        """Have the node send to a client, while he is quick; how many bytes he took."""
+        """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""
         end = self._calls.parts(self._deadline(), Poured, "POUR", ref, offset, length, fds=(client.fileno(),)).end
         if end.is_gone:
             raise ConnectionError("the client went away")
         return end.sent
 
     def may_show(self, name: str) -> bool:
-        """May a listing contain this name and its CID? See `anonymous.GuardedNode`."""
+        """Return whether a listing may contain this name and its CID. See `anonymous_access.GuardedNode`."""
         return True
 
     def shards(self) -> str:
-        """The cluster's, a character each (`core/stats.py`)."""
+        """Return the state of the cluster's shards, one character per shard (see `core/stats.py`)."""
         return stats.parse_shards(self._ask("SHARDS", "cluster"))
 
     def traffic(self) -> list[stats.Traffic]:
-        """The cluster's of the last hour."""
+        """Return the cluster's traffic over the last hour."""
         return stats.parse_traffic(self._ask("TRAFFIC", "cluster"))
 
     def small(self, cids: list[CID]) -> dict[CID, bytes]:
-        """Raw blocks of at most 64 KiB, verified, up to `block_batch.MOST` of them; some may be left out."""
+        """Fetch up to `block_batch.MOST` verified raw blocks of at most 64 KiB each. The result may omit some."""
         body = self._calls.body(self._deadline(), "READS", block_batch.pack_cids(dict.fromkeys(cids)))
         return {cid: bytes(data) for cid, data in block_batch.unpack(memoryview(body))}
 
     def block(self, cid: CID) -> bytes:
-        """A block, verified."""
+        """Fetch one verified block."""
         return self._ask("BLOCK", cid)
 
     def _ask(self, verb: str, *words: Any) -> bytes:
@@ -146,25 +146,25 @@ class NodeClient(Client):
             return connection.request(verb, *words)
 
     def page(self, limit: int, after: str | None = None, name: str | None = None) -> Page:
-        """Some pins, of all names or of one."""
+        """Return a page of pins, optionally only those with the given name."""
         wishes = wire.dump_json({"limit": limit, "after": after, "name": name})
         return parse_line(Page, self._calls.body(self._deadline(), "PAGE", wishes))
 
     def keep(self, pieces: Pieces, options: dict[str, Any]) -> Stored:
-        """Store a file that comes in pieces. What `pieces` raises leaves no pin."""
+        """Store a file that arrives in pieces. If `pieces` raises, nothing is pinned."""
         with self.storing(options) as out:
             out.record("FILE", b"-")
             _send(out, pieces)
             return parse(Stored, out.end())
 
     def storing(self, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
-        """A store whose records the caller sends; left by an exception it leaves no pin."""
+        """Open a STORE request whose records the caller sends. If the `with` block raises, nothing is pinned."""
         return outgoing(self._calls, "STORE", options, self._deadline(), None)
 
-    # --- what the S3 door keeps its buckets with -----------------------------------------------------
+    # --- requests of the S3 gateway ----------------------------------------------------------------------
 
     def rows(self, **wish: Any) -> dict[str, Any]:
-        """Rows of the ledger, as new as anybody's; the questions are those of ROWS."""
+        """Read ledger rows, linearizably by default. The keyword arguments are the fields of a ROWS request."""
         answer = rest = self._tell("ROWS", wish)
         while rest.pop("is_cut", False):
             found = answer["rows"]
@@ -173,7 +173,7 @@ class NodeClient(Client):
         return answer
 
     def stamp_ms(self) -> int:
-        """The cluster's time, to write down where an age or a retention begins."""
+        """Return the cluster time to record as the start of an age or a retention period."""
         offset_ms = self._clock.await_answer("offset")
         if offset_ms is None:
             with self._clock.asking("offset"):
@@ -182,36 +182,37 @@ class NodeClient(Client):
         return prefer_own(time.time_ns() // 1_000_000, int(offset_ms + time.monotonic() * 1000))
 
     def confirmed_ms(self) -> int | None:
-        """The time by which a retention may end; None while no majority of the members confirms one."""
+        """Return the time against which retention expires, or None until a majority of members confirms it."""
         confirmed_ms: int | None = self._tell("ROWS", {"clock": True})["confirmed_ms"]
         return confirmed_ms
 
     def change(self, change: Change) -> int | RowKey:
-        """Change rows; the number that the change got, or the place that was not as it was seen."""
+        """Commit a ledger transaction. Return its sequence number, or the key of a row that changed since it was read.
+        """
         outcome: Any = self._tell("CHANGE", change.to_wire()).get("outcome")
         return outcome if isinstance(outcome, int) else RowKey(*outcome)
 
     def compose(self, parts: list[tuple[str, int]]) -> dict[str, Any]:
-        """One file of several, each with its CID and size."""
+        """Concatenate files, each given by its CID and size, into one file."""
         with self._calls.pool.connection(self._deadline()) as connection:
             answer = connection.stream("COMPOSE", body=wire.dump_json({"parts": parts}))
             for _ in answer:
-                pass  # progress
+                pass  # skip progress records
             return wire.parse_json(answer.result, dict)
 
     def signer(self, access_key: str) -> dict[str, Any]:
-        """What an access key may, and its secret. Raises NotFound."""
+        """Return the permissions and the secret of an access key. Raises NotFound."""
         return self._tell("SIGNER", {"access_key": access_key})
 
     def _tell(self, verb: str, wish: dict[str, Any]) -> dict[str, Any]:
         return wire.parse_json(self.tell(verb, wire.dump_json(wish)), dict)
 
     def tell(self, verb: str, body: bytes) -> bytes:
-        """What the node answers to a message."""
+        """Send a request to the node and return the response body."""
         return self._calls.body(self._deadline(), verb, body)
 
     def take_in(self, pieces: Pieces, options: dict[str, Any]) -> Imported:
-        """As `keep`, of a CAR."""
+        """Import a CAR that arrives in pieces. If `pieces` raises, nothing is pinned."""
         with outgoing(self._calls, "IMPORT", options, self._deadline(), None) as out:
             _send(out, pieces)
             return parse(Imported, out.end())

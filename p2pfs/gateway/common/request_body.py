@@ -1,4 +1,4 @@
-"""What comes with a request: its bytes as they come, what is checked before they count, and conditions on the name."""
+"""Streams an upload's request body, verifies its digest, and evaluates preconditions on the target name."""
 
 from __future__ import annotations
 
@@ -21,27 +21,28 @@ from p2pfs.gateway.http.conditional import Validators, failed_precondition
 from p2pfs.gateway.http.parser import Body
 
 PIECE_BYTES = 256 * 1024
-"""So much is worth a record of its own: what comes in such pieces is given on without a copy."""
+"""Data of at least this size is worth its own record and is forwarded without copying."""
 GATHER_S = 5.0
-"""What came in so long is given on."""
+"""Smaller reads are buffered for this long before they are forwarded."""
 STAY_S = 5.0
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
-"""In `Content-Digest` and `Repr-Digest` (RFC 9530)."""
+"""Matches the SHA-256 entry in `Content-Digest` and `Repr-Digest` (RFC 9530)."""
 
 _claimed: set[str] = set()
-"""Names that somebody stores now who wants them to be new, or unchanged."""
+"""The names that have a conditional write in progress."""
 
 
 class Upload:
-    """A request's body as a file object.
+    """A request body as a file object.
 
-    Its end is only told when all is as it should be: a store that has no end leaves no pin.
+    EOF is reported only after all checks pass. A store that never reaches EOF creates no pin.
     """
 
     def __init__(
         self, body: Body, sha256: str | None = None, check: Callable[[], None] = lambda: None, content: Any = None
     ) -> None:
-        """`check`: what has to hold at the end; it raises if it does not. `content` reads the body, if it is framed."""
+        """`check` runs at EOF and raises if a precondition fails. `content` decodes the body if it has extra framing.
+        """
         self._input = body
         self._content = content or self._input
         self._wanted = sha256
@@ -49,7 +50,7 @@ class Upload:
         self._check = check
 
     def read(self, size: int) -> bytes:
-        """Some bytes; none at the end. Raises Interrupted when the sender went away, Corrupt for another SHA-256."""
+        """Read up to `size` bytes; b"" at EOF. Raises Interrupted on a disconnect and Corrupt on a SHA-256 mismatch."""
         try:
             gathered = self._gather(size)
         except (OSError, ValueError) as error:
@@ -74,11 +75,11 @@ class Upload:
         return bytes(gathered)
 
     def whole(self) -> bytes:
-        """All of it, for one that is small. Raises what `read` does."""
+        """Read a small body completely. Raises the same errors as `read`."""
         return b"".join(iter(lambda: self.read(wire.MAX_SMALL), b""))
 
     def pieces(self, stay: Callable[[], None]) -> Generator[bytes, None, None]:
-        """All of it, as it comes; while nothing does, `stay` is called each STAY_S. Raises what `read` does."""
+        """Yield the body as it arrives, calling the keep-alive `stay` every STAY_S while idle. Raises like `read`."""
         group = green.Group("upload")
         reading = group.spawn("body", self._tried)
         try:
@@ -92,7 +93,7 @@ class Upload:
                     raise piece
                 if not piece:
                     return
-                reading = group.spawn("body", self._tried)  # the next one comes while this one is sent
+                reading = group.spawn("body", self._tried)  # read the next piece while this one is sent
                 yield piece
         finally:
             if not reading.dead:
@@ -112,7 +113,7 @@ class Upload:
 
 
 def check_form(request: Request) -> None:
-    """Is there a body that is the file itself? Raises UsageError."""
+    """Raise UsageError unless the request has a body that is the whole file, without a form or an encoding."""
     headers = request.headers
     if "Content-Length" not in headers and "Transfer-Encoding" not in headers:
         raise errors.UsageError("the request has no body; curl -T FILE sends one")
@@ -123,7 +124,7 @@ def check_form(request: Request) -> None:
 
 
 def wanted_sha256(request: Request, given: str | None) -> str | None:
-    """The SHA-256 that the sender says, in hex: a parameter or a header. Raises UsageError when there are two."""
+    """Return the expected SHA-256 in hex, from the parameter or a header. Raises UsageError if they disagree."""
     found = {given.lower()} if given else set()
     for name in ("Content-Digest", "Repr-Digest"):
         for digest in DIGEST.findall(request.headers.get(name, "")):
@@ -136,9 +137,9 @@ def wanted_sha256(request: Request, given: str | None) -> str | None:
 
 @contextlib.contextmanager
 def holding(request: Request, node: NodeClient, name: str) -> Iterator[Callable[[], None]]:
-    """While the block runs, nobody else at this door stores under the name by a condition.
+    """Check the preconditions on a name, and reject other conditional writes to it in this process during the block.
 
-    Gives what raises ConditionFailed when `If-Match` or `If-None-Match` does not hold any more.
+    Yields a function that raises ConditionFailed if `If-Match` or `If-None-Match` no longer holds.
     """
     if "If-Match" not in request.headers and "If-None-Match" not in request.headers:
         yield lambda: None

@@ -1,4 +1,4 @@
-"""One request as the rooms behind the door see it: what is asked, who asks, and the node that knows."""
+"""The per-request context that handlers receive: the request, the caller's rights and the node client."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 
 
 class RequestContext:
-    """One request."""
+    """The state of one request. The path and the caller's rights are evaluated on first use."""
 
     def __init__(self, request: Request, node: NodeClient, admission: Authenticator) -> None:
         self.request = request
@@ -27,30 +27,30 @@ class RequestContext:
 
     @functools.cached_property
     def words(self) -> list[str]:
-        """The parts of the path between its slashes, decoded; bytes that are no text are surrogates.
+        """The percent-decoded path segments. Bytes that are not valid UTF-8 become surrogates.
 
-        A slash that was written %2F belongs to a word.
+        A slash encoded as %2F stays inside its segment.
         """
         path = self.request.environ["RAW_URI"].partition("?")[0]
         return [unquote_to_bytes(word).decode("utf-8", "surrogateescape") for word in path[1:].split("/")]
 
     @functools.cached_property
     def rights(self) -> Right:
-        """What the visitor may. Raises IdentityRefused, Forbidden."""
+        """The caller's rights. Raises IdentityRefused or Forbidden."""
         return self._admission.rights(self.request)
 
     @property
     def shared_node(self) -> NodeClient:
-        """For a response that other callers get too, who may be anonymous."""
+        """The client to use for a response that is shared with other, possibly anonymous, callers."""
         return GuardedNode(self.node, self.request, lambda: True) if self.is_public else self.node
 
     @property
     def is_public(self) -> bool:
-        """Everybody may read, so that an answer is no secret to caches."""
+        """Whether anonymous reads are allowed, in which case shared caches may store the response."""
         return Right.READ in self._admission.everybody
 
     def need(self, right: Right) -> None:
-        """Go on only when the visitor may. Raises IdentityRefused for one who showed nothing, else Forbidden."""
+        """Require a right. Raises IdentityRefused if the caller has no rights at all, and Forbidden otherwise."""
         why = rights.refusal(right, self.rights)
         if why is not None and not self.rights:
             raise errors.IdentityRefused(

@@ -1,6 +1,7 @@
-"""A tar that comes with a request, as a directory: what a browser sends of a folder that was dropped on it.
+"""Stores a tar request body as a directory. The dashboard uses this to upload a dropped folder.
 
-Nothing is unpacked anywhere: entries go on to the node as they come. The node hears of the end only when all came.
+Nothing is unpacked to disk: entries are streamed to the node. The upload is committed only after the whole body
+arrives.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ PIECE_BYTES = 64 * 1024
 
 
 def store_folder(request: Request, node: NodeClient, name: str, role: str) -> Stored:
-    """Store it under a name. Raises UsageError for a tar that is none, or has what a directory cannot have."""
+    """Store the tar under a name. Raises UsageError if it is invalid or has an entry that a directory cannot hold."""
     if not name:
         raise errors.UsageError("name says what the folder is called")
     upload = Upload(request.environ["wsgi.input"])
@@ -38,21 +39,21 @@ def store_folder(request: Request, node: NodeClient, name: str, role: str) -> St
         except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
             raise errors.UsageError(f"the body is no whole tar: {error}") from None
         while upload.read(PIECE_BYTES):
-            pass  # a tar ends before its file does; a sender who went away is noticed here
+            pass  # drain the padding after the archive, which also detects a disconnect
         tree.leave(0)
         out.record("END")
         return parse(Stored, out.end())
 
 
 class _Tree:
-    """Where in the directory we are."""
+    """Converts tar entries to STORE records and tracks the current directory."""
 
     def __init__(self, out: RequestStream) -> None:
         self._out = out
         self._at: list[str] = []
 
     def add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
-        """An entry, and the directories on the way to it. Those of one directory have to follow each other."""
+        """Send an entry and any parent directories that are not open yet. A directory's entries must be contiguous."""
         words = [word for word in entry.name.split("/") if word not in ("", ".")]
         if ".." in words or entry.name.startswith("/") or len(words) > MAX_DEPTH:
             raise errors.UsageError(f"{entry.name[:200]!r} is not inside the folder")
@@ -73,7 +74,7 @@ class _Tree:
             raise errors.UsageError(f"{entry.name[:200]!r} is neither file, directory nor symbolic link")
 
     def leave(self, depth: int) -> None:
-        """End the directories below this depth."""
+        """Close the open directories below this depth."""
         for _ in self._at[depth:]:
             self._out.gather("END")
         del self._at[depth:]

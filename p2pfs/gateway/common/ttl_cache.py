@@ -1,4 +1,4 @@
-"""What the node said a moment ago, and would say again: so that what many ask for at once is asked of it once."""
+"""A short-lived cache of the node's responses that coalesces concurrent requests for the same key."""
 
 from __future__ import annotations
 
@@ -12,29 +12,29 @@ from p2pfs import green
 
 T = TypeVar("T")
 HOLDS_S = 10.0
-"""What was removed or revoked is served for so long at most."""
+"""The maximum time for which removed content is still served or a revoked token is still accepted."""
 WAIT_S = 10.0
-"""Who waits longer for the answer of another one asks himself."""
+"""How long a caller waits for another caller's fetch before fetching the value itself."""
 
 
 class TtlCache(Generic[T]):
-    """Answers by question, the oldest first to go."""
+    """A cache with per-entry expiry and a weight limit. The oldest entries are evicted first."""
 
     def __init__(self, most: int) -> None:
-        """`most` is the sum of the weights that `keep` is given."""
+        """`most` limits the sum of the weights passed to `keep`."""
         self._most = most
         self._weight = 0
         self._answers: collections.OrderedDict[str, tuple[float, int, T]] = collections.OrderedDict()
         self._asked: dict[str, green.Event] = {}
 
     def find(self, question: str) -> T | None:
-        """The answer, while it holds."""
+        """Return the cached value, or None if it is missing or expired."""
         until, _, answer = self._answers.get(question, (0.0, 0, None))
         return answer if time.monotonic() < until else None
 
     @contextlib.contextmanager
     def asking(self, question: str) -> Iterator[None]:
-        """While the body of a `with` asks the node, whoever wants to know the same waits: see `await_answer`."""
+        """Mark a key as being fetched during the `with` block, so that `await_answer` waits for it."""
         is_over = self._asked[question] = green.Event()
         try:
             yield
@@ -44,7 +44,7 @@ class TtlCache(Generic[T]):
                 del self._asked[question]
 
     def await_answer(self, question: str) -> T | None:
-        """As `find`, once who asks just now has his answer. After a pause hundreds may want the same at once."""
+        """Like `find`, but wait for a fetch in progress. This prevents a stampede when a popular entry has expired."""
         answer = self.find(question)
         if answer is None and question in self._asked:
             self._asked[question].wait(WAIT_S)
@@ -52,7 +52,7 @@ class TtlCache(Generic[T]):
         return answer
 
     def keep(self, question: str, answer: T, weight: int = 1, holds_s: float = HOLDS_S) -> None:
-        """From now on."""
+        """Cache a value for `holds_s` seconds from now."""
         self._drop(question)
         self._answers[question] = time.monotonic() + holds_s, weight, answer
         self._weight += weight

@@ -1,5 +1,7 @@
-"""Conditional requests and range requests (RFC 9110, sections 13 and 14), for the S3 gateway, the IPFS gateway and the
-HTTP API. Headers are looked up by their names in lower case."""
+"""Evaluates conditional and range requests (RFC 9110, sections 13 and 14) for the S3 and IPFS gateways and the API.
+
+Headers are looked up by their lowercase names.
+"""
 
 from __future__ import annotations
 
@@ -12,41 +14,41 @@ from werkzeug.http import parse_date
 from p2pfs import errors
 
 _MAX_DIGITS = 20
-"""A number with more is beyond the end of any file."""
+"""An offset with more digits is beyond the end of any file."""
 _RANGE = re.compile(r"([0-9]*)-([0-9]*)")
 _TAG = re.compile(r'(W/)?(?:"([^"]*)"|([^\s,"]+))')
 """S3 clients also send entity tags without quotes."""
 
 
 class Headers(Protocol):
-    """Of a request."""
+    """Read access to request headers."""
 
     def get(self, name: str, /) -> str | None:
-        """The value; None: the request has no such header."""
+        """Return the header's value, or None if it is absent."""
 
 
 class Validators(NamedTuple):
-    """What identifies the current representation of a resource (8.8)."""
+    """The validators of a resource's current representation (8.8)."""
 
     etag: str
-    """Without quotes."""
+    """The entity tag without quotes."""
     modified: datetime | None = None
     is_weak: bool = False
 
 
 class Stretch(NamedTuple):
-    """Bytes from `start` to before `stop`."""
+    """The half-open byte range [start, stop)."""
 
     start: int
     stop: int
 
     def content_range(self, size: int) -> str:
-        """The value of `Content-Range`."""
+        """Return the `Content-Range` value for this range of a representation of `size` bytes."""
         return f"bytes {self.start}-{self.stop - 1}/{size}"
 
 
 class Unsatisfiable(errors.UsageError):
-    """A valid `Range` that selects no byte: 416."""
+    """A valid `Range` header selects no bytes (status 416)."""
 
 
 # --- preconditions -----------------------------------------------------------------------------------
@@ -56,9 +58,9 @@ NOT_MODIFIED = frozenset(("If-None-Match", "If-Modified-Since"))
 
 
 def failed_precondition(headers: Headers, current: Validators | None, is_read: bool, prefix: str = "") -> str | None:
-    """The name of the first header that does not hold, in the order of 13.2.2; None: all hold.
+    """Return the name of the first precondition that fails, in the order of 13.2.2, or None if all pass.
 
-    `current` is None when the resource does not exist. `prefix` stands before the names of the headers.
+    `current` is None if the resource does not exist. `prefix` is prepended to the header names.
     """
     modified = None if current is None else current.modified
     if (tags := headers.get(f"{prefix}if-match")) is not None:
@@ -75,7 +77,7 @@ def failed_precondition(headers: Headers, current: Validators | None, is_read: b
 
 
 def matches(tags: str, current: Validators, is_strong: bool) -> bool:
-    """Is it among a list of entity tags, or is the list `*`? No weak tag passes a strong comparison (8.8.3.2)."""
+    """Return whether the list is `*` or contains the current ETag. Weak tags fail a strong comparison (8.8.3.2)."""
     return any(
         bare == "*" or ((quoted or bare) == current.etag and not (is_strong and (weak or current.is_weak)))
         for weak, quoted, bare in _TAG.findall(tags)
@@ -83,7 +85,7 @@ def matches(tags: str, current: Validators, is_strong: bool) -> bool:
 
 
 def _date(text: str | None) -> datetime | None:
-    """None for what is not one date: such a condition is ignored (13.1.3, 13.1.4)."""
+    """Return None unless the text is a single valid date; the condition is then ignored (13.1.3, 13.1.4)."""
     try:
         return parse_date(text) if text and text.count(",") < 2 else None
     except OverflowError:
@@ -93,7 +95,7 @@ def _date(text: str | None) -> datetime | None:
 # --- ranges ------------------------------------------------------------------------------------------
 
 def range_header(headers: Headers, current: Validators) -> str | None:
-    """`Range`, unless `If-Range` says that the client has parts of another representation (13.1.5)."""
+    """Return the `Range` header, or None if `If-Range` refers to another representation (13.1.5)."""
     text = headers.get("if-range")
     if text is None:
         return headers.get("range")
@@ -103,9 +105,9 @@ def range_header(headers: Headers, current: Validators) -> str | None:
 
 
 def parse_ranges(header: str, size: int) -> list[Stretch] | None:
-    """The satisfiable ranges of a header, in its order (14.1.2); None: send all `size` bytes, with status 200.
+    """Return the satisfiable ranges in header order (14.1.2), or None to send all `size` bytes with status 200.
 
-    Raises Unsatisfiable, and UsageError for a malformed header.
+    Raises Unsatisfiable, or UsageError for a malformed header.
     """
     unit, _, text = header.partition("=")
     if unit.strip().lower() != "bytes":
@@ -120,9 +122,9 @@ def parse_ranges(header: str, size: int) -> list[Stretch] | None:
 
 
 def single_range(headers: Headers, current: Validators, size: int) -> Stretch | None:
-    """For servers that send one range at most; None: send everything. Raises Unsatisfiable.
+    """Return the one requested range, or None to send everything. Raises Unsatisfiable.
 
-    Several ranges and malformed headers are ignored, as 14.2 allows and Amazon S3 does.
+    Multiple ranges and malformed headers are ignored, as 14.2 allows and Amazon S3 does.
     """
     header = range_header(headers, current)
     if header is None or header.count("-") != 1:
@@ -149,6 +151,6 @@ def _stretch(part: str, size: int) -> Stretch | None:
 
 
 def _number(digits: str) -> int:
-    """Of any length: `int` refuses more than 4,300 digits."""
+    """Parse a number of any length by clamping it, because `int` rejects more than 4,300 digits."""
     digits = digits.lstrip("0") or "0"
     return int(digits if len(digits) <= _MAX_DIGITS else "9" * _MAX_DIGITS)

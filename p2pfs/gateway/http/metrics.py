@@ -1,4 +1,4 @@
-"""What the HTTP doors count: their part of /metrics."""
+"""The Prometheus metrics of the HTTP server. The `room` label is the name of the route."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ SECONDS = Histogram(
 )
 SENT = Counter("p2pfs_http_sent_bytes", "Bytes of HTTP answers that went out, by room", ["room"], registry=REGISTRY)
 ROOM = "p2pfs.room"
-"""Where WSGI's environment says in which room a request was answered."""
+"""The WSGI environ key that holds the name of the route that handled the request."""
 METHODS = {"GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"}
-# To find the one that is meant takes longer than to count.
+# Looking up a labelled metric costs more than updating it.
 _requests = functools.cache(REQUESTS.labels)
 _seconds = functools.cache(SECONDS.labels)
 _sent = functools.cache(SENT.labels)
 
 
 def count(room: str, method: str, status: int, seconds: float) -> None:
-    """One request that was answered."""
+    """Record one handled request and its latency."""
     _requests(room, method if method in METHODS else "other", status).inc()
     _seconds(room).observe(seconds)
 
 
 def sent(environ: dict[str, Any], size: int) -> None:
-    """All of an answer went out, or as much as somebody took."""
+    """Record the bytes sent for a response, whether or not it was completed."""
     _sent(environ.get(ROOM, "none")).inc(size)
 
 
 def render() -> bytes:
-    """All of them in Prometheus text format."""
+    """Return these metrics in the Prometheus text format."""
     return generate_latest(REGISTRY)

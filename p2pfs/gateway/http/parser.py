@@ -1,4 +1,4 @@
-"""What clients send over a connection: the heads of requests, which httptools reads, and their bodies."""
+"""Reads HTTP/1.1 requests from a connection: the head (request line and headers, parsed by httptools) and the body."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from typing import NamedTuple
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 HEAD_S = 20.0
-"""For all of a request's head."""
+"""The timeout for receiving the whole request head."""
 BODY_S = 60.0
-"""Until some more of a body."""
+"""The timeout for each read of the body."""
 MAX_HEAD_BYTES = 64 * 1024
 MAX_TARGET_BYTES = 8192
 MAX_FIELDS = 100
 MAX_LINE_BYTES = 1024
-"""Of a line between the chunks of a body."""
+"""The maximum length of a chunk-size or trailer line."""
 READ_BYTES = 64 * 1024
 SKIPPED_BYTES = 64 * 1024
-"""So much of a refused body is read, to keep the connection; a longer one costs it."""
+"""Up to this much of an unread body is drained to keep the connection alive. With more, the connection is closed."""
 _END = re.compile(rb"\n\r?\n")
 _NO_ASCII = re.compile(rb"[\x80-\xff]")
 _CHUNK = re.compile(rb"0*([0-9a-fA-F]{1,15})[ \t]*(?:;[\t -~\x80-\xff]*)?")
@@ -32,25 +32,25 @@ _SEPARATORS = {"cookie": "; "}
 
 
 class Head(NamedTuple):
-    """What stands before a request's body."""
+    """The request line and headers of a request."""
 
     method: str
     target: str
-    """Path and query as they came; what was no ASCII is written with percent signs."""
+    """The path and query as received, with non-ASCII bytes percent-encoded."""
     version: str
     """`1.1` or `1.0`."""
     is_last: bool
-    """The client wants no other answer over this connection."""
+    """Whether the client wants the connection closed after the response."""
     fields: dict[str, str]
-    """By their names in lower case; what came several times is joined by commas."""
+    """The headers by lowercase name. Repeated headers are joined with commas (cookies with semicolons)."""
 
 
 class TargetTooLong(ValueError):
-    """Of a request."""
+    """The request target is longer than MAX_TARGET_BYTES."""
 
 
 class _Reading:
-    """What httptools tells while it reads."""
+    """Collects the results of the httptools callbacks."""
 
     def __init__(self) -> None:
         self.target = b""
@@ -64,8 +64,8 @@ class _Reading:
 
 
 def parse_head(data: bytes) -> Head:
-    """Raises TargetTooLong, and ValueError for what is no head, or could be read in two ways."""
-    if not data.isascii():  # `curl` sends a path as it was typed
+    """Parse a request head. Raises TargetTooLong, or ValueError if the head is malformed or ambiguous."""
+    if not data.isascii():  # `curl` sends the path as typed, without percent-encoding
         line, newline, rest = data.partition(b"\n")
         data = _NO_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + newline + rest
     reading = _Reading()
@@ -73,7 +73,7 @@ def parse_head(data: bytes) -> Head:
     try:
         parser.feed_data(data)
     except HttpParserUpgrade:
-        pass  # who offers HTTP/2 takes HTTP/1.1, too
+        pass  # a client that offers an upgrade to HTTP/2 also accepts HTTP/1.1
     except HttpParserError as error:
         raise ValueError(str(error)) from None
     method, version = parser.get_method().decode(), parser.get_http_version()
@@ -108,37 +108,37 @@ def _check_host(host: str) -> None:
 
 
 def _origin_form(target: str, fields: dict[str, str]) -> str:
-    """Path and query of `GET http://host/path`. Its host replaces the header Host (RFC 9112, 3.2.2)."""
+    """Return the path and query of an absolute-form target. Its host replaces the Host header (RFC 9112, 3.2.2)."""
     found = _ABSOLUTE.fullmatch(target)
     if found is None:
         raise ValueError("the request's target is neither a path nor an http URL")
     _check_host(found[1])
     host = fields.get("host", "").lower()
-    if found[1].lower() not in (host, f"{host}:80", f"{host}:443"):  # else as it was signed
+    if found[1].lower() not in (host, f"{host}:80", f"{host}:443"):  # otherwise keep Host exactly as it was signed
         fields["host"] = found[1]
     return f"/{found[2]}"
 
 
 class RequestReader:
-    """One direction of a connection. Raises OSError when nothing comes for too long."""
+    """The buffered receiving side of a connection. Reads raise OSError on a timeout."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._ahead = bytearray()
-        """What came and was not asked for yet."""
+        """Bytes that were received but not yet consumed."""
 
     def wait(self, seconds: float) -> bool:
-        """Until something comes; False: the client is done."""
+        """Wait for data. Return False if the client closed the connection."""
         if not self._ahead:
             self._sock.settimeout(seconds)
             self._ahead += self._sock.recv(READ_BYTES)
         return bool(self._ahead)
 
     def head(self) -> Head:
-        """The next request's. Raises what `parse_head` does."""
+        """Read the head of the next request. Raises the same errors as `parse_head`."""
         ahead, start, end = self._ahead, 0, 0.0
         while True:
-            while ahead.startswith((b"\r", b"\n")):  # some clients send a line more after a body
+            while ahead.startswith((b"\r", b"\n")):  # some clients send an extra CRLF after a body
                 del ahead[:1]
             if (found := _END.search(ahead, start)) is not None or len(ahead) > MAX_HEAD_BYTES:
                 break
@@ -158,7 +158,7 @@ class RequestReader:
         return parse_head(data)
 
     def take(self, size: int) -> bytes:
-        """Some bytes. Raises ConnectionError when no more come."""
+        """Read up to `size` bytes. Raises ConnectionError at EOF."""
         if ahead := self._ahead:
             piece = bytes(ahead[:size])
             del ahead[:size]
@@ -170,7 +170,7 @@ class RequestReader:
         return piece
 
     def line(self) -> bytes:
-        """Up to CRLF, which is left out. Raises ValueError for a long line, and for a bare LF (RFC 9112, 7.1)."""
+        """Read a line without its CRLF. Raises ValueError if it is too long or ends in a bare LF (RFC 9112, 7.1)."""
         line = b""
         while not line.endswith(b"\n"):
             stop = self._ahead.find(b"\n") + 1
@@ -182,18 +182,18 @@ class RequestReader:
         return line[:-2]
 
     def proceed(self) -> None:
-        """Tell the client, who asked first, to send the body."""
+        """Send the interim response to `Expect: 100-continue`."""
         self._sock.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
 
 
 class Body:
-    """A request's body, as WSGI wants it."""
+    """A request body, used as `wsgi.input`."""
 
     def __init__(self, incoming: RequestReader, head: Head) -> None:
         self._incoming = incoming
         self._is_chunked = "transfer-encoding" in head.fields
         self._left = int(head.fields.get("content-length") or 0)
-        """Of the body, or of this chunk."""
+        """The bytes remaining in the body, or in the current chunk."""
         self.is_over = not self._is_chunked and not self._left
         # HTTP/1.0 has no interim responses (RFC 9110, 10.1.1).
         self._is_awaited = head.version == "1.1" and head.fields.get("expect", "").lower() == "100-continue"
@@ -207,9 +207,9 @@ class Body:
             self._incoming.proceed()
 
     def read(self, size: int = -1) -> bytes:
-        """Some bytes, `size` at most; none: the end. A negative size: all that is left.
+        """Read up to `size` bytes, or everything if `size` is negative. Returns b"" at the end of the body.
 
-        Raises OSError for a body that ends early, ValueError for one that is not in chunks as it says.
+        Raises OSError for a truncated body and ValueError for malformed chunked encoding.
         """
         if size < 0:
             return b"".join(iter(lambda: self.read(READ_BYTES), b""))
@@ -245,11 +245,11 @@ class Body:
 
     @property
     def is_nearly_read(self) -> bool:
-        """Is there little enough left of it to read it away?"""
+        """Whether the unread remainder is small enough to drain."""
         if self._is_abandoned or self._is_awaited or self._is_chunked:
             return self.is_over and not self._is_abandoned
         return self._left <= SKIPPED_BYTES
 
     def abandon(self) -> None:
-        """Who read it was stopped in the middle: nobody can tell where it ends, so the connection has to."""
+        """Record that a read was interrupted. The end of the body is then unknown, so the connection must be closed."""
         self._is_abandoned = True

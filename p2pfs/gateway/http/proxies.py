@@ -1,4 +1,4 @@
-"""Where a request comes from when reverse proxies are in front of the server: `[gateway] trusted_proxies`."""
+"""Determines the client's address and scheme behind reverse proxies (`[gateway] trusted_proxies`)."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 UNKNOWN = ""
-"""In place of an address. It is in no network."""
+"""Stands for an unknown address. It matches no network."""
 MAX_HOPS = 16
-"""Addresses of a header that are read, from its end."""
+"""The number of addresses that are read from the end of a forwarding header."""
 _CLAIMED = "p2pfs.claimed"
 _WITH_PORT = re.compile(r"\[([^\]]*)\](?::[0-9]+)?|([0-9.]+):[0-9]+")
 _FOR = re.compile(r'\bfor="?([^";,]{0,100})', re.IGNORECASE)
@@ -22,23 +22,23 @@ _FORWARDING = frozenset(("x-forwarded-for", "x-real-ip", "forwarded"))
 
 
 def sources(environ: Mapping[str, Any]) -> tuple[str, ...]:
-    """Every address that the request may come from; nearly always one. A policy must allow it for each.
+    """Return every address that the request may come from, nearly always one. A policy must allow each of them.
 
-    A peer that is not trusted but names a client is either a proxy that is not listed or a client that lies. With both
-    addresses checked, the first does not lend its own address to everybody, and the second gains nothing.
+    An untrusted peer that sends a forwarding header is either an unlisted proxy or a spoofing client. Checking both
+    addresses keeps the proxy's clients from inheriting its address, and gives the spoofing client nothing.
     """
     return (environ.get("REMOTE_ADDR", UNKNOWN), *environ.get(_CLAIMED, ()))
 
 
 class Proxies:
-    """The networks whose `X-Forwarded-For` and `X-Forwarded-Proto` are believed."""
+    """The networks whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted."""
 
     def __init__(self, networks: Iterable[str] = ()) -> None:
         self._networks = [ip_network(network) for network in networks]
         self._is_logged = False
 
     def origin(self, peer: str, fields: Mapping[str, str]) -> dict[str, Any]:
-        """The entries of WSGI's environment that say where a request with these header fields comes from."""
+        """Return the WSGI environ entries that describe the origin of a request with these headers."""
         if self._is_trusted(peer):
             return self._forwarded(peer, fields)
         if _FORWARDING.isdisjoint(fields):
@@ -55,13 +55,13 @@ class Proxies:
         if hops is None:
             self._warn("the trusted proxy %s sends no X-Forwarded-For: aws:SourceIp matches no network", peer)
         origin = {"REMOTE_ADDR": UNKNOWN if hops is None else self._client(hops)}
-        if hops is not None or scheme is not None:  # otherwise the connection is all that is known
+        if hops is not None or scheme is not None:  # otherwise keep the scheme of the connection
             is_secure = {it.strip().lower() for it in (scheme or "").split(",")} == {"https"}
             origin["wsgi.url_scheme"] = "https" if is_secure else "http"
         return origin
 
     def _client(self, header: str) -> str:
-        """The rightmost address that is no trusted proxy: whatever is left of it, the client wrote."""
+        """Return the rightmost address that is not a trusted proxy. The client controls everything to its left."""
         hops = _hops(header)
         whole = hops[0] if header.count(",") < MAX_HOPS else UNKNOWN
         return _text(next((hop for hop in reversed(hops) if not self._is_trusted(hop)), whole))
@@ -82,7 +82,8 @@ def _hops(header: str) -> list[str]:
 
 @functools.lru_cache(1024)
 def _address(text: str) -> IPv4Address | IPv6Address | None:
-    """Without port and zone. A socket that listens on `::` reports IPv4 clients as `::ffff:a.b.c.d`."""
+    """Parse an address, dropping port and zone. IPv4-mapped addresses, as a socket on `::` reports them, become IPv4.
+    """
     if found := _WITH_PORT.fullmatch(text):
         text = found[1] or found[2] or ""
     try:

@@ -1,8 +1,9 @@
-"""The HTTP/1.1 server of the doors: a greenlet for each connection, patience that follows progress, and refusals that
-keep a connection in step.
+"""The gateways' HTTP/1.1 WSGI server, with one greenlet per connection.
 
-gevent.pywsgi takes as long again for a small answer, and needs corrections in seven places. An ASGI server would be
-another runtime.
+Body timeouts apply to inactivity, not to total duration, and a rejected request never desynchronizes the connection.
+
+gevent.pywsgi takes twice as long for a small response and needs patches in seven places. An ASGI server would add a
+second runtime.
 """
 
 from __future__ import annotations
@@ -31,17 +32,17 @@ from p2pfs.gateway.http.streaming import Content, send
 log = logging.getLogger(__name__)
 
 IDLE_S = 75.0
-"""Until the first byte of the next request."""
+"""The keep-alive timeout, until the first byte of the next request."""
 HANDSHAKE_S = 10.0
 GRACE_S = 10.0
-"""For requests in work when the node stops."""
+"""How long in-flight requests may run on when the node stops."""
 MAX_CONNECTIONS = 4096
 LINGER_S = 2.0
-"""So long what a client still sends is thrown away, so that it gets to read our answer."""
+"""How long incoming data is discarded before closing, so that the client can still read the response."""
 ACCEPT_PAUSE_S = 0.1
-"""After a connection could not be accepted, for want of descriptors say."""
+"""The pause after accept() fails, for example because file descriptors have run out."""
 FIELDS = "p2pfs.fields"
-"""Where WSGI's environment has the header fields; it leaves out those with an underscore."""
+"""The WSGI environ key for all request headers. The standard keys omit headers with an underscore in their name."""
 _BAD = "HTTP/1.1 {}\r\nContent-Type: text/plain\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{}\n"
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -51,12 +52,12 @@ Application = Callable[[dict[str, Any], Callable[..., Any]], Iterable[bytes]]
 
 
 class HttpServer:
-    """Serves an application on a socket that listens."""
+    """Serves a WSGI application on a listening socket."""
 
     def __init__(self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None) -> None:
         self.application = application
         self.idle: set[socket.socket] = set()
-        """Connections without a request in work."""
+        """The connections that have no request in flight."""
         self.is_finishing = False
         self.proxies = Proxies()
         self._listener = listener
@@ -70,10 +71,10 @@ class HttpServer:
             "wsgi.multithread": False, "wsgi.multiprocess": False, "wsgi.run_once": False,
             "wsgi.input_terminated": True,
         }
-        """What WSGI says of every request."""
+        """The WSGI environ entries that are the same for every request."""
 
     def start(self) -> None:
-        """Begin to accept."""
+        """Start accepting connections in the background."""
         self._accepting = self._group.supervise("accept", self._accept)
 
     def _accept(self) -> None:
@@ -87,7 +88,7 @@ class HttpServer:
                 green.sleep(ACCEPT_PAUSE_S)
                 continue
             self._group.spawn("connection", self._serve, sock, address)
-            green.sleep(0)  # whoever is served comes first
+            green.sleep(0)  # give existing connections priority over new ones
 
     def _serve(self, sock: socket.socket, address: Any) -> None:
         try:
@@ -102,7 +103,7 @@ class HttpServer:
             self._seats.release()
 
     def finish(self) -> None:
-        """Accept no more, and let requests in work end for a while."""
+        """Stop accepting connections and wait up to GRACE_S for in-flight requests."""
         self.is_finishing = True
         self._accepting.kill()
         self._listener.close()
@@ -114,7 +115,7 @@ class HttpServer:
 
 
 class HttpConnection:
-    """One client's: requests, one after the other, until either side has enough."""
+    """Handles the requests of one connection in sequence, until either side closes it."""
 
     def __init__(self, server: HttpServer, sock: socket.socket, address: Any) -> None:
         self._server = server
@@ -124,7 +125,7 @@ class HttpConnection:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def run(self) -> None:
-        """Until the end. Raises OSError."""
+        """Serve requests until the connection ends. Raises OSError."""
         while self._is_next() and self._answer_next():
             pass
 
@@ -137,7 +138,7 @@ class HttpConnection:
             idle.discard(self._sock)
 
     def _answer_next(self) -> bool:
-        """False: it was the last one."""
+        """Handle one request. Return False if the connection must be closed."""
         try:
             head = self._incoming.head()
         except ValueError as error:
@@ -169,7 +170,8 @@ class HttpConnection:
         return False
 
     def _environ(self, head: Head, body: Body) -> dict[str, Any]:
-        """WSGI's, with path and query as they came (RAW_URI), and the header fields with all their letters (FIELDS)."""
+        """Build the WSGI environ, adding the raw request target (RAW_URI) and the headers by their real names (FIELDS).
+        """
         path, _, query = head.target.partition("?")
         environ = {
             **self._server.environ, "REQUEST_METHOD": head.method, "SERVER_PROTOCOL": f"HTTP/{head.version}",
@@ -192,22 +194,22 @@ class HttpConnection:
 
 
 class ResponseWriter:
-    """What goes back for one request."""
+    """Writes the response to one request."""
 
     def __init__(self, sock: socket.socket, head: Head, body: Body) -> None:
         self._sock = sock
         self._head = head
         self._body = body
         self._begin = b""
-        """The answer's own head, until it is sent."""
+        """The status line and headers, until they are sent."""
         self._has_body = self._is_chunked = False
         self._status = self._length = ""
         self.is_last = head.is_last
         self.sent = 0
-        """Bytes."""
+        """The number of bytes sent so far."""
 
     def start(self, status: str, headers: Headers, exc_info: Any = None) -> None:
-        """WSGI's start_response."""
+        """Prepare the status line and headers. This is WSGI's `start_response`."""
         told = {name.lower(): value for name, value in headers}
         self._status, self._length = status, told.get("content-length", "")
         self._has_body = self._head.method != "HEAD" and not status.startswith(("1", "204", "304"))
@@ -218,14 +220,14 @@ class ResponseWriter:
             self._is_chunked = self._head.version == "1.1"
             self.is_last |= not self._is_chunked
             lines += ["Transfer-Encoding: chunked"] * self._is_chunked
-        if not self._body.is_nearly_read:  # the client is asked to come again by another connection
+        if not self._body.is_nearly_read:  # too much is left to drain, so the client has to reconnect
             self.is_last = True
         if self.is_last or self._head.version == "1.0":
             lines.append(f"Connection: {'close' if self.is_last else 'keep-alive'}")
         self._begin = "\r\n".join([*lines, "\r\n"]).encode("latin-1")
 
     def give(self, result: Iterable[bytes]) -> None:
-        """Send what the application gave. Raises OSError, and what the application does."""
+        """Send the application's response. Raises OSError and whatever the application raises."""
         try:
             if isinstance(result, Content) and self._has_body:
                 self._send(b"", is_begin=self._length != "0")
@@ -244,22 +246,22 @@ class ResponseWriter:
             self._send(b"0\r\n\r\n" if self._is_chunked else b"")
 
     def _send(self, data: bytes, is_begin: bool = False) -> None:
-        """A head and what comes first leave together."""
+        """Send data. Pending headers go out in the same write."""
         begin, self._begin = self._begin, b""
         send(self._sock, begin + data if begin else data, is_begin)
         self.sent += len(begin) + len(data)
 
     def __str__(self) -> str:
-        """For the log: without the query, which may have a token in it."""
+        """Describe the request for the log, omitting the query because it may contain a token."""
         return f"{self._head.method} {self._head.target[:200].partition('?')[0]} {self._status} {self.sent} bytes"
 
     def fail(self, error: BaseException) -> None:
-        """An answer that ends in its middle must not look whole."""
+        """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
         self.is_last = True
         if self.sent:
             log.info("%s: an answer was cut off: %s", self, error)
             with contextlib.suppress(OSError):
-                self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # a reset
+                self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
         else:
             log.error("%s failed", self, exc_info=error)
             self.start("500 Internal Server Error", [("Content-Length", "0")])
@@ -269,7 +271,7 @@ class ResponseWriter:
 
 @functools.lru_cache(256)
 def _field_name(name: str) -> str:
-    """A token (RFC 9110, 5.1), whatever the application gave."""
+    """Escape a header name from the application so that it is a valid token (RFC 9110, 5.1)."""
     return name if _NAME.fullmatch(name) else quote(name, safe="", errors="replace") or "-"
 
 
@@ -283,7 +285,7 @@ def _field_value(value: str) -> str:
 
 @functools.lru_cache(256)
 def _key_of(name: str) -> str:
-    """What WSGI calls a field; empty: two fields would be called so."""
+    """Return a header's WSGI key, or an empty string if an underscore in its name would make the key ambiguous."""
     key = name.upper().replace("-", "_")
     return "" if "_" in name else key if name in ("content-type", "content-length") else f"HTTP_{key}"
 
@@ -294,5 +296,5 @@ def _date(at_s: int) -> str:
 
 
 def tls_context() -> ssl.SSLContext:
-    """For HTTPS; its certificate is still to come."""
+    """Return a server TLS context. The caller still has to load the certificate."""
     return ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)

@@ -1,7 +1,8 @@
-"""Bytes to a client, at its own pace: cut off is who takes nothing for long, not who takes long.
+"""Streams response bodies with backpressure. A client is disconnected when it stalls, not because it is slow.
 
-A slow client holds no block in memory and no stream of the node: it gets what fits into its connection, and the rest is
-asked for when there is room again. So memory follows the number of turns, not that of clients.
+A slow client holds neither a block in memory nor a stream from the node. In each turn it gets what fits in its socket
+buffer, and the rest is requested when the socket is writable again. Memory use therefore depends on the number of
+concurrent turns, not on the number of clients.
 """
 
 from __future__ import annotations
@@ -16,23 +17,25 @@ from p2pfs import errors, green
 from p2pfs.net.partial_send import offer
 
 STALL_S = 60.0
-"""A client that takes nothing for so long is gone."""
+"""A client that accepts no data for this long is disconnected."""
 TURNS = 32
-"""Streams from the node at once."""
+"""The maximum number of concurrent streams from the node."""
 FIRST_BYTES = 16 * 1024 * 1024
 MIN_BYTES = 1024 * 1024
 MAX_BYTES = 128 * 1024 * 1024
-"""What is asked of the node for one turn: less for the slow, who may not take it all, more for the fast."""
+"""Limits on the bytes requested from the node per turn: fewer for slow clients, which may not accept them all."""
 
 Read = Callable[[int, int], Iterator[bytes]]
-"""Offset and length to the bytes there, in pieces."""
+"""Takes an offset and a length, and yields the bytes of that range."""
 
 _turns = green.Semaphore(TURNS)
 
 
 def send(sock: socket.socket, data: bytes | bytearray | memoryview, is_begin: bool = False) -> None:
-    """All of it; what only begins something may leave with what follows. Raises OSError when the client takes nothing
-    for STALL_S."""
+    """Send all of `data`. Raises OSError if the client accepts nothing for STALL_S.
+
+    With `is_begin`, the kernel may hold the data back and send it together with the next write.
+    """
     flags = socket.MSG_MORE if is_begin and not isinstance(sock, ssl.SSLSocket) else 0
     if offer(sock, data, STALL_S, math.inf, flags) < len(data):
         raise TimeoutError("the client takes nothing")
@@ -46,10 +49,10 @@ def _await_room(sock: socket.socket) -> None:
 
 
 class Stretch(Iterator[bytes]):
-    """Bytes of a file. They come here piece by piece, or whoever has them sends them to the client himself."""
+    """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
     def __init__(self, pieces: Iterator[bytes], pour: Callable[[socket.socket], int]) -> None:
-        """`pour` returns how many the client took before he paused. Raises as `offer`, and P2pfsError."""
+        """`pour` returns the bytes that the client accepted before pausing. Raises like `offer`, and P2pfsError."""
         self._pieces = pieces
         self.pour = pour
 
@@ -58,7 +61,7 @@ class Stretch(Iterator[bytes]):
 
 
 class Content:
-    """Some bytes of a file, as a WSGI answer that `gateway/http/server.py` sends with `pour`."""
+    """A byte range of a file as a WSGI response body, which `gateway/http/server.py` sends by calling `pour`."""
 
     def __init__(self, read: Read, start: int, length: int) -> None:
         self._read = read
@@ -66,16 +69,16 @@ class Content:
         self._end = start + length
 
     def again(self) -> Content:
-        """The same for another client: what is still to come."""
+        """Return a new body for the unsent bytes, for use with another client."""
         return Content(self._read, self._at, self.length)
 
     @property
     def length(self) -> int:
-        """Bytes that are still to come."""
+        """The number of bytes left to send."""
         return self._end - self._at
 
     def pour(self, sock: socket.socket) -> int:
-        """Send everything; its length. Raises OSError for a client that is gone, and P2pfsError."""
+        """Send the body and return its length. Raises OSError if the client is gone, and P2pfsError."""
         begin, ask = self._at, FIRST_BYTES
         while self._at < self._end:
             _await_room(sock)
@@ -86,9 +89,9 @@ class Content:
         return self._end - begin
 
     def _turn(self, sock: socket.socket, length: int) -> bool:
-        """Ask for a stretch and send it; False when the client was too slow for all of it."""
+        """Request `length` bytes and send them. Return False if the client was too slow to accept them all."""
         pieces, left = self._read(self._at, length), length
-        if isinstance(pieces, Stretch) and not isinstance(sock, ssl.SSLSocket):  # TLS is known to this process alone
+        if isinstance(pieces, Stretch) and not isinstance(sock, ssl.SSLSocket):  # only this process has the TLS state
             sent = pieces.pour(sock)
             self._at += sent
             return sent == length
@@ -103,23 +106,23 @@ class Content:
         return True
 
     def __iter__(self) -> Iterator[bytes]:
-        """For servers that know nothing of `pour`, tests among them."""
+        """Yield the body, for WSGI servers and tests that do not call `pour`."""
         yield from self._read(self._at, self._end - self._at)
 
 
 Made = Callable[[], bytes]
-"""A piece that can be made again: of what a slow client has not taken yet, nothing is kept."""
+"""Generates a piece of a body. It is called again when a slow client resumes, so that nothing has to be buffered."""
 
 
 class Pieces(Content):
-    """Pieces one after the other: made ones, and stretches of files. Without `is_chunked` their sum was announced."""
+    """A body made of generated pieces and file ranges. Without `is_chunked`, it is sent without chunk framing."""
 
     def __init__(self, pieces: Iterator[Made | Content], is_chunked: bool) -> None:
         self._pieces = pieces
         self._is_chunked = is_chunked
 
     def pour(self, sock: socket.socket) -> int:
-        """Send everything; its length. Raises OSError for a client that is gone, and P2pfsError."""
+        """Send the body and return the bytes sent. Raises OSError if the client is gone, and P2pfsError."""
         sent = 0
         for piece in self._pieces:
             if not isinstance(piece, Content):

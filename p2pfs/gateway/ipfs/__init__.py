@@ -1,4 +1,4 @@
-"""The IPFS gateway: what is stored, for browsers, curl and IPFS clients, under /ipfs/CID and /pins/NAME.
+"""The IPFS gateway, which serves stored content under /ipfs/CID and /pins/NAME to browsers, curl and IPFS clients.
 
-`answering.py` decides what a request gets; the others make it.
+`handler.py` chooses the response to a request, and the other modules build it.
 """

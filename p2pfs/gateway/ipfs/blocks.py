@@ -1,4 +1,4 @@
-"""Blocks for those who walk a DAG here, and small ones together for those who send many."""
+"""Loads blocks for the IPFS gateway, with an LRU cache for DAG traversal and batched reads of small blocks."""
 
 from __future__ import annotations
 
@@ -16,14 +16,16 @@ from p2pfs.gateway.http.streaming import Content, Made
 
 MAX_BYTES = 16 * 1024 * 1024
 LARGEST_BYTES = 512 * 1024
-"""A branch of 1024 links has 50 KB, a folder 256 KiB at most; leaves are no use here."""
+"""The largest block that is cached. A branch with 1024 links is 50 KB and a directory at most 256 KiB; caching leaves
+would not help.
+"""
 
 _kept: collections.OrderedDict[Multihash, bytes] = collections.OrderedDict()
 _kept_bytes = 0
 
 
 def load(node: NodeClient, cid: CID) -> bytes:
-    """A block, verified by the node. Raises what `NodeClient.block` raises."""
+    """Return a block that the node has verified. Raises the same errors as `NodeClient.block`."""
     global _kept_bytes
     found = _kept.get(cid.multihash)
     if found is not None:
@@ -39,29 +41,30 @@ def load(node: NodeClient, cid: CID) -> bytes:
 
 
 class Small(NamedTuple):
-    """A raw block that is said to be small, as a piece of an answer."""
+    """A piece of a response that consists of a raw block whose link declares it to be small."""
 
     cid: CID
     size: int
     wrap: Callable[[bytes], bytes]
-    """The piece that its bytes become."""
+    """Turns the block's bytes into the piece to send."""
 
 
 TOGETHER = 64
 TOGETHER_BYTES = 256 * 1024
 LOOKED_AT = 16
-"""Pieces that are drawn before an answer begins."""
+"""The number of pieces that are computed before the response starts."""
 
 
 def is_small(cid: CID, size: int) -> bool:
-    """Can it be one of several? Who has no size (0) may have any."""
+    """Return whether the block can be batched. A size of 0 means unknown, so the block could be large."""
     return cid.codec == RAW and 0 < size <= wire.MAX_SMALL
 
 
 def gathered(node: NodeClient, pieces: Iterator[Made | Content | Small]) -> Iterator[Made | Content]:
-    """The same pieces, with small blocks that follow each other asked for and sent together.
+    """Return the pieces with runs of consecutive small blocks fetched and sent as batches.
 
-    Raises what the first of them raise: what is wrong there can still be told, later on an answer is cut off.
+    The first LOOKED_AT pieces are computed eagerly, so that an error in them becomes an error response. A later error
+    aborts the response.
     """
     return _gathered(node, chain(list(islice(pieces, LOOKED_AT)), pieces))
 
@@ -99,10 +102,10 @@ class _Group:
         self._run = run
         self._is_cut = False
         self.rest: list[Small] = []
-        """From the first one on that did not come with the others: it may be larger than was said."""
+        """The first block that the batch did not return, and all after it. That block may be larger than declared."""
 
     def make(self) -> bytes:
-        """The pieces of the others: the same ones each time."""
+        """Return the pieces of the blocks before `rest`. Every call returns the same bytes."""
         found = self._node.small([small.cid for small in self._run])
         if not self._is_cut:
             count = next((at for at, small in enumerate(self._run) if small.cid not in found), len(self._run))

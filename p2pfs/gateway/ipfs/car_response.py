@@ -1,4 +1,4 @@
-"""`?format=car`: the blocks of a way and of what it leads to, for clients that verify them (trustless-gateway.md)."""
+"""Builds `?format=car` responses: the blocks of a path and its target, for verification (trustless-gateway.md)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from p2pfs.gateway.ipfs.ranges import EntityBytes
 
 
 class Shape(NamedTuple):
-    """What a CAR should have in it."""
+    """The parameters that select the blocks of a CAR: `dag-scope`, `entity-bytes` and `dups`."""
 
     scope: str
     part: EntityBytes | None
@@ -33,7 +33,7 @@ class Shape(NamedTuple):
 
     @classmethod
     def wanted(cls, visit: RequestContext, wish: RequestedFormat) -> Shape:
-        """By the request's parameters. Raises UsageError for what there is not."""
+        """Parse the request's CAR parameters. Raises UsageError for an unsupported value."""
         query = visit.request.args
         part = EntityBytes.parse(query["entity-bytes"]) if "entity-bytes" in query else None
         scope = "entity" if part else query.get("dag-scope", "all")
@@ -49,7 +49,7 @@ class Shape(NamedTuple):
 
 
 def answer(visit: RequestContext, address: ContentPath, wish: RequestedFormat) -> tuple[Response, list[CID], str]:
-    """The CAR, what each name on the way leads to, and the ETag. Raises NotFound while nothing was sent."""
+    """Return the response, the CID of each path segment and the ETag. Raises NotFound before anything is sent."""
     shape = Shape.wanted(visit, wish)
     load = partial(blocks.load, visit.node)
     names = [name.encode("utf-8", "surrogateescape") for name in address.names]

@@ -1,4 +1,4 @@
-"""Content paths: what a request names, and how its answer says so (ipfs/specs path-gateway.md, IPIP-0548)."""
+"""Parses and formats IPFS content paths (ipfs/specs path-gateway.md, IPIP-0548)."""
 
 from __future__ import annotations
 
@@ -10,38 +10,38 @@ from p2pfs.core.ipld.cid import CID
 
 
 class ContentPath(NamedTuple):
-    """A root and the way below it."""
+    """A root CID and the path segments below it."""
 
     base: str
-    """The path of the root's page, as a browser asks for it, without a slash at its end."""
+    """The URL path of the root, without a trailing slash."""
     root: CID
     names: tuple[str, ...] = ()
     is_folder: bool = False
-    """It ends in a slash."""
+    """Whether the path ends in a slash."""
     called: str = ""
-    """What the root itself is called, if it has a name."""
+    """The name of the root itself, if it has one."""
 
     @property
     def path(self) -> str:
-        """The path for links and redirects."""
+        """The escaped URL path, for links and redirects."""
         return "/".join((self.base, *map(escaped, self.names)))
 
     @property
     def uri(self) -> str:
-        """The one way to write this address, whatever the request looked like."""
+        """The canonical ipfs:// URI, regardless of how the request spelled the path."""
         root = CID(self.root.codec, self.root.multihash)
         return "/".join((f"ipfs://{root}", *map(escaped, self.names))) + "/" * self.is_folder
 
 
 def escaped(name: str) -> str:
-    """A name inside a URL: all but letters, digits and -._~ as %XX, so that it is nothing but a name."""
+    """Percent-encode everything except letters, digits and -._~, so that the name is a single URL path segment."""
     return quote(name.encode("utf-8", "surrogateescape"), safe="")
 
 
 def parse(words: list[str]) -> ContentPath:
-    """What the parts of a path after `/ipfs/` name. Raises UsageError, BadCid.
+    """Parse the path segments after `/ipfs/`. Raises UsageError or BadCid.
 
-    A slash in a word (%2F) parts names like any other, and dots are followed: no name in a path can be `a/b` or `..`.
+    An encoded slash (%2F) also separates segments and dot segments are resolved, so no name can be `a/b` or `..`.
     """
     parts = "/".join(words).split("/")
     names: list[str] = []

@@ -1,7 +1,7 @@
-"""Which blocks a CAR has: those of the way, then what `dag-scope` says of what it leads to (trustless-gateway.md).
+"""Selects the blocks of a CAR response: those on the path, then the target's by `dag-scope` (trustless-gateway.md).
 
-Depth first, each branch before what is below it. Every function here yields blocks as it loads the branches that it
-needs, so that what comes first is sent before the rest is looked at.
+The order is depth-first, parents before children. Blocks are yielded as the branches are loaded, so the response starts
+before the rest of the DAG has been read.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ SCOPES = ("block", "entity", "all")
 
 
 def way(load: Load, root: CID, names: Sequence[bytes]) -> tuple[list[CID], list[Visit]]:
-    """What each name leads to, the root first; and the blocks that prove it. Raises NotFound."""
+    """Return the CID of the root and of each segment, and the blocks that prove the path. Raises NotFound."""
     read: list[Visit] = []
     return dag.trail(_noting(load, read), root, names), read
 
 
 def below(load: Load, cid: CID, scope: str, part: EntityBytes | None, repeats: bool) -> Iterator[Visit]:
-    """The blocks of what the way leads to, itself first. `repeats`: as often as they are linked to."""
+    """Yield the target's blocks within the scope, starting with `cid`. With `repeats`, yield a block once per link."""
     if scope == "all":
         return _everything(load, cid) if repeats else dag.walk(load, cid)
     if scope == "block" or cid.codec != DAG_PB:
@@ -38,7 +38,7 @@ def below(load: Load, cid: CID, scope: str, part: EntityBytes | None, repeats: b
 
 
 def stored(visits: Iterable[Visit], repeats: bool) -> Iterator[Visit]:
-    """Of these the ones that are blocks: an identity CID holds its data itself. Without `repeats` each once."""
+    """Filter out identity CIDs, which inline their data, and duplicates unless `repeats` is set."""
     seen: set[Multihash] = set()
     for visit in visits:
         if visit.cid.is_identity or visit.cid.multihash in seen:
@@ -66,13 +66,15 @@ def _folder(load: Load, cid: CID) -> Iterator[Visit]:
 
 
 def _file(load: Load, root: CID, part: EntityBytes | None, repeats: bool) -> Iterator[Visit]:
-    """The blocks of a range of a file. Without `repeats` what is in it whole is walked once, however often it comes:
-    a hostile file may have 2^40 leaves in 41 blocks.
+    """Yield the blocks of a byte range of a file.
+
+    Without `repeats`, a subtree that lies fully inside the range is walked only once, because a malicious file can have
+    2^40 leaves in 41 blocks.
     """
     total = dag.file_size(root, load(root))
     start, stop = part.of(total) if part else (0, total)
     walked: set[Multihash] = set()
-    # (what, offset in the file, size, branches above)
+    # Each item is (CID, offset in the file, size, depth).
     waiting = [(root, 0, total, 0)]
     while waiting:
         cid, offset, size, depth = waiting.pop()

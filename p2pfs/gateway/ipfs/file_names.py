@@ -1,4 +1,4 @@
-"""What users call their files, as text for headers and pages; and what a name says of a file's type."""
+"""Formats file names for headers and HTML pages, and detects a file's content type from its name or first bytes."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from urllib.parse import quote, unquote_to_bytes
 _PLAIN = re.compile(r"[A-Za-z0-9 !#$&+.^_`{}~()\[\]@,;=-]*")
 _HIGH_ESCAPES = re.compile("%[89a-fA-F][0-9a-fA-F]")
 _JOINER = "\u200d"
-"""Invisible, and part of many emoji."""
+"""The zero-width joiner is invisible, but part of many emoji."""
 MAX_CHARS = 255
 
-# Not those of the machine: every node says the same.
+# Ignore the system's MIME table, so that every node reports the same types.
 _types = mimetypes.MimeTypes()
 for _extension, _type in {
     ".md": "text/markdown", ".wasm": "application/wasm", ".mjs": "text/javascript", ".js": "text/javascript",
@@ -35,11 +35,11 @@ _BEGINNINGS = (
     (b"\0asm", "application/wasm"), (b"wOF2", "font/woff2"),
 )
 LOOK_BYTES = 4096
-"""So much of a file's beginning tells what it is."""
+"""The number of leading bytes used for content sniffing."""
 
 
 def type_by_name(name: str) -> str | None:
-    """The Content-Type that a name promises, if any."""
+    """Return the Content-Type for the name's extension, or None if it is unknown."""
     found, encoding = _types.guess_type("x" + name[-64:].replace("/", "_"), strict=False)
     if encoding:
         return _ENCODED.get(encoding, "application/octet-stream")
@@ -47,7 +47,7 @@ def type_by_name(name: str) -> str | None:
 
 
 def type_by_content(beginning: bytes, is_all: bool) -> str:
-    """The Content-Type that the first LOOK_BYTES of a file suggest; `is_all`: it has no more."""
+    """Sniff the Content-Type from the first LOOK_BYTES of a file. `is_all` means that this is the whole file."""
     for magic, found in _BEGINNINGS:
         if beginning.startswith(magic):
             return found
@@ -61,7 +61,7 @@ def type_by_content(beginning: bytes, is_all: bool) -> str:
     if start.startswith(b"<svg") or (start.startswith(b"<?xml") and b"<svg" in start):
         return "image/svg+xml"
     try:
-        # The last character may be cut off.
+        # The last character may be truncated.
         codecs.getincrementaldecoder("utf-8")().decode(beginning, final=is_all)
     except UnicodeDecodeError:
         return "application/octet-stream"
@@ -81,14 +81,14 @@ def _is_json(text: bytes) -> bool:
 
 
 def wished(text: str) -> str:
-    """A name from the parameter `filename`. Kubo's listings write names beyond ASCII with their escapes escaped."""
+    """Decode the `filename` parameter. Kubo's directory listings percent-encode non-ASCII names twice."""
     if text.isascii() and _HIGH_ESCAPES.search(text):
         return unquote_to_bytes(text).decode("utf-8", "surrogateescape")
     return text
 
 
 def disposition(kind: str, name: str) -> str:
-    """Content-Disposition: `inline` or `attachment`, with a name for whoever saves it (RFC 6266, RFC 8187)."""
+    """Return an `inline` or `attachment` Content-Disposition value with a file name (RFC 6266, RFC 8187)."""
     name = name[:MAX_CHARS].replace("/", "_")
     if _PLAIN.fullmatch(name):
         return f'{kind}; filename="{name}"'
@@ -98,7 +98,7 @@ def disposition(kind: str, name: str) -> str:
 
 
 def shown(name: str) -> str:
-    """A name for people, on one line and in one direction: what cannot be seen is written as an escape."""
+    """Return the name for display, with line breaks, bidirectional controls and other invisible characters escaped."""
     if name.isprintable():
         return name
     return "".join(

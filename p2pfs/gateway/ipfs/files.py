@@ -1,4 +1,4 @@
-"""Bytes of a file or a block, all of them or ranges."""
+"""Builds responses with the bytes of a file or block, either whole or as byte ranges."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from p2pfs.gateway.ipfs import file_names, ranges
 
 
 def answer(request: Request, read: Read, size: int, content_type: str | Callable[[], str], etag: str) -> Response:
-    """The bytes that `read` gives, or the ranges of them that the request wants.
+    """Respond with the bytes from `read`, or with the requested ranges of them.
 
-    A `content_type` that is a function reads the beginning of the file. Ranges that lie elsewhere go without a type.
+    A callable `content_type` sniffs the start of the file. If no range touches the start, no Content-Type is sent.
     """
     # Ranges are defined for GET alone (RFC 9110, 14.2).
     header = range_header(request.headers, Validators(etag)) if request.method == "GET" else None
@@ -43,7 +43,7 @@ def answer(request: Request, read: Read, size: int, content_type: str | Callable
 
 def _type_of_ranges(sniff: Callable[[], str], wanted: list[Stretch]) -> str:
     if min(wanted).start < file_names.LOOK_BYTES:
-        with contextlib.suppress(errors.P2pfsError):  # the block that cannot be read may be outside of the ranges
+        with contextlib.suppress(errors.P2pfsError):  # the unreadable block may be outside the ranges
             return sniff()
     return ""
 
@@ -60,7 +60,7 @@ def _whole(read: Read, stretch: Stretch, status: int, content_type: str) -> Resp
 
 
 def _several(read: Read, wanted: list[Stretch], size: int, content_type: str) -> Response:
-    """Ranges one after the other, each with a head of its own (RFC 9110, 14.6)."""
+    """Build a multipart/byteranges response (RFC 9110, 14.6)."""
     boundary = secrets.token_hex(16)
     common = f"\r\n--{boundary}\r\n" + (f"Content-Type: {content_type}\r\n" if content_type else "")
     heads = [f"{common}Content-Range: {stretch.content_range(size)}\r\n\r\n".encode() for stretch in wanted]

@@ -1,4 +1,4 @@
-"""In which representation an answer is wanted: the parameter `format`, or the header `Accept`."""
+"""Negotiates the response format from the `format` parameter and the `Accept` header."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ MEDIA_TYPES = {
 }
 _FORMATS = {media_type: name for name, media_type in MEDIA_TYPES.items()}
 _MAX_ACCEPT = 4096
-"""Characters of the header that are looked at: browsers send some 150."""
+"""Only this many characters of the Accept header are parsed. Browsers send about 150."""
 
 
 class RequestedFormat(NamedTuple):
-    """What a client wants."""
+    """The result of content negotiation."""
 
     format: str | None
-    """A key of MEDIA_TYPES; None: the file or the folder itself."""
+    """A key of MEDIA_TYPES, or None for the deserialized file or directory."""
     parameters: Mapping[str, str] = {}
-    """Of the media type: how a CAR should be."""
+    """The media type's parameters, which configure a CAR response."""
     is_in_url: bool = True
-    """The address says it, so that caches tell the representations apart."""
+    """Whether the URL names the format, so that caches can distinguish the representations by URL."""
 
 
 def choose(query: Mapping[str, str], accept: str) -> RequestedFormat:
-    """The format that was asked for. Raises UsageError for one that is none.
+    """Return the requested format. Raises UsageError for an unknown one.
 
-    `format` wins; what the header says about the same format holds still, and `car-version`, `car-order` and `car-dups`
-    win over that.
+    `format` takes precedence over Accept, but the header's parameters for that format still apply. `car-version`,
+    `car-order` and `car-dups` override those parameters.
     """
     accepted = _accepted(accept)
     name = query.get("format")
@@ -52,7 +52,7 @@ def choose(query: Mapping[str, str], accept: str) -> RequestedFormat:
 
 
 def _accepted(accept: str) -> dict[str, dict[str, str]]:
-    """The formats in an `Accept` header, the most wanted first, each with its parameters."""
+    """Return the formats in an `Accept` header with their parameters, most preferred first."""
     found: dict[str, dict[str, str]] = {}
     for value, quality in parse_accept_header(accept[:_MAX_ACCEPT]):
         media_type, parameters = parse_options_header(value)
@@ -63,5 +63,5 @@ def _accepted(accept: str) -> dict[str, dict[str, str]]:
 
 
 def wants_page(accept: str) -> bool:
-    """Is there a browser with a person before it?"""
+    """Return whether the client accepts HTML, which indicates a browser."""
     return "text/html" in accept[:_MAX_ACCEPT].lower()

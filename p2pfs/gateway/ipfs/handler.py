@@ -1,4 +1,4 @@
-"""Which answer a request gets: a file, a folder's index.html or listing, or another representation of either."""
+"""Handles IPFS gateway requests by serving a file, a directory's index.html or listing, or another response format."""
 
 from __future__ import annotations
 
@@ -36,36 +36,36 @@ from p2pfs.gateway.ipfs.formats import MEDIA_TYPES, RequestedFormat, choose, wan
 INDEX = "index.html"
 _CODEC_FORMATS = {JSON: "json", CBOR: "cbor", DAG_JSON: "dag-json", DAG_CBOR: "dag-cbor"}
 _AS_STORED = {"json": (JSON, DAG_JSON), "cbor": (CBOR, DAG_CBOR), "dag-json": (DAG_JSON,), "dag-cbor": (DAG_CBOR,)}
-"""For each format the codecs whose blocks are that already."""
+"""For each format, the codecs whose blocks can be served without conversion."""
 _SMALL_BYTES = 64 * 1024
-"""A page of at most so much is kept until it is sent."""
+"""A listing up to this size stays in memory until it is sent."""
 
 
 class _Asked(NamedTuple):
-    """What a request is about."""
+    """A parsed gateway request."""
 
     visit: RequestContext
     address: ContentPath
     wish: RequestedFormat
     is_fixed: bool
-    """The address means these bytes for ever."""
+    """Whether the path is immutable: true under /ipfs/, false under /pins/."""
 
 
 def answer(visit: RequestContext) -> Response:
-    """GET, HEAD and OPTIONS of /ipfs/CID[/path]."""
+    """Handle GET, HEAD and OPTIONS for /ipfs/CID[/path]."""
     return _guarded(visit, lambda: (content_path.parse(visit.words[1:]), True))
 
 
 def answer_pin(visit: RequestContext) -> Response:
-    """The same of /pins/NAME[/path]: what the newest pin of that name means now."""
+    """Handle GET, HEAD and OPTIONS for /pins/NAME[/path], using the newest pin with that name."""
     return _guarded(visit, lambda: (_find_pin(visit), False))
 
 
 def _guarded(visit: RequestContext, find: Callable[[], tuple[ContentPath, bool]]) -> Response:
-    """Any answer, refusals as well, with what scripts of other sites need to read it."""
+    """Handle a request and add the CORS and sandbox headers to the response, including error responses."""
     request = visit.request
     try:
-        if request.method == "OPTIONS":  # a browser asks before it shows a token
+        if request.method == "OPTIONS":  # a CORS preflight carries no token
             response = Response(status=204, headers={"Allow": headers.METHODS})
         elif request.method not in ("GET", "HEAD"):
             response = Response("here is only to be read\n", 405, headers={"Allow": headers.METHODS})
@@ -88,13 +88,13 @@ def _find_pin(visit: RequestContext) -> ContentPath:
     is_folder = len(words) > 1 and not words[-1]
     words = words[:-1] if is_folder else words
     found = visit.node.resolve("/".join(words))
-    count = len(words) - (len(found.trail) - 1)  # names of pins may have slashes in them
+    count = len(words) - (len(found.trail) - 1)  # pin names may contain slashes
     base = "/".join(("/pins", *map(content_path.escaped, words[:count])))
     return ContentPath(base, found.trail[0], tuple(words[count:]), is_folder, words[count - 1])
 
 
 class _Answer(NamedTuple):
-    """An answer to which the headers about address, name and caching are still to come."""
+    """A response that still needs its path, file name and caching headers."""
 
     response: Response
     trail: list[CID]
@@ -102,9 +102,9 @@ class _Answer(NamedTuple):
     is_weak: bool = False
     kind: str = "inline"
     name: str | None = None
-    """What to call it when it is saved; None: as the address does."""
+    """The file name for Content-Disposition, or None to leave it to the URL."""
     also_known_as: str = ""
-    """Another ETag that means the same."""
+    """A second ETag that also satisfies If-None-Match."""
     is_forever: bool = True
 
 
@@ -162,7 +162,7 @@ def _raw(asked: _Asked) -> _Answer:
     return _Answer(response, trail, f"{cid}.raw", kind="attachment", name=f"{cid}.bin")
 
 
-# --- what they stand for -------------------------------------------------------------------------
+# --- deserialized responses ----------------------------------------------------------------------
 
 
 def _resolve(asked: _Asked, *more: str) -> Resolved:
@@ -180,7 +180,7 @@ def _tar(asked: _Asked) -> _Answer:
 
 
 def _data(asked: _Asked) -> _Answer | Response:
-    """`json`, `cbor` and their dag- forms: of what is stored as such. A file of UnixFS is what it is."""
+    """Serve `json`, `cbor`, `dag-json` or `dag-cbor` without conversion. A UnixFS file is served as it is."""
     found, format = _resolve(asked), str(asked.wish.format)
     if found.cid.codec in _AS_STORED[format]:
         return _stored_data(asked, found, format)
@@ -200,7 +200,7 @@ def _stored_data(asked: _Asked, found: Resolved, format: str) -> _Answer:
 
 
 def _of_content(asked: _Asked) -> _Answer | Response:
-    """The file, or the folder as a page."""
+    """Serve the default representation: a file's bytes, or a page for a directory."""
     found = _resolve(asked)
     if found.type == "directory":
         return _folder(asked, found)
@@ -231,7 +231,9 @@ def _file(asked: _Asked, found: Resolved) -> _Answer:
     name, size = request.args.get("filename") or _last_name(asked.address), found.size or 0
 
     def sniff() -> str:
-        return file_names.type_by_content(b"".join(node.read(found.cid, 0, file_names.LOOK_BYTES)), size <= file_names.LOOK_BYTES)
+        return file_names.type_by_content(
+            b"".join(node.read(found.cid, 0, file_names.LOOK_BYTES)), size <= file_names.LOOK_BYTES
+        )
 
     content_type = (file_names.type_by_name(name) if name else None) or sniff
     response = files.answer(request, partial(node.read, found.cid), size, content_type, str(found.cid))
@@ -239,13 +241,13 @@ def _file(asked: _Asked, found: Resolved) -> _Answer:
 
 
 def _last_name(place: ContentPath) -> str:
-    """What a path calls its end, unless that is a CID."""
+    """Return the last name in the path, or an empty string if the path is only a CID."""
     return place.names[-1] if place.names else place.called
 
 
 def _folder(asked: _Asked, found: Resolved) -> _Answer | Response:
     visit, place = asked.visit, asked.address
-    if not place.is_folder:  # or the links of a page in it would lead elsewhere
+    if not place.is_folder:  # relative links in the page need the trailing slash
         query = visit.request.query_string.decode("latin-1")
         response = Response(status=301 if asked.is_fixed else 302)
         response.headers["Location"] = f"{place.path}/" + (f"?{query}" if query else "")
@@ -262,7 +264,7 @@ def _folder(asked: _Asked, found: Resolved) -> _Answer | Response:
     number = listing.number(visit.request.args.get("page"))
     render = partial(listing.render, visit.node, found.cid, place, number)
     text = render()
-    if len(text) > _SMALL_BYTES:  # a slow client's page is made again, not kept
+    if len(text) > _SMALL_BYTES:  # render the page again for a slow client instead of buffering it
         is_chunked = visit.request.environ["SERVER_PROTOCOL"] != "HTTP/1.0"
         response = Response(Pieces(iter((render,)), is_chunked), direct_passthrough=True)
     else:

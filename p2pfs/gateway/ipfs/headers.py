@@ -1,4 +1,4 @@
-"""What answers about content say in their headers (path-gateway.md), and what they keep pages of users from doing."""
+"""The response headers of the IPFS gateway (path-gateway.md), including CORS and the sandbox for stored pages."""
 
 from __future__ import annotations
 
@@ -22,23 +22,23 @@ CROSS_ORIGIN = {
         "X-Ipfs-Roots, X-Stream-Output"
     ),
 }
-"""Pages of any site may read, as the specification wants it. `*` keeps cookies out: they see what everybody sees."""
+"""The specification lets any origin read. `*` excludes cookies, so other sites see only what is public."""
 SANDBOX = "sandbox allow-scripts allow-forms allow-popups allow-downloads allow-modals"
-"""A stored page has an origin of its own, so that it can neither read the dashboard nor act in its name."""
+"""Gives a stored page an opaque origin, so that it can neither read the dashboard nor act on the user's behalf."""
 FOREVER = "max-age=29030400, immutable"
 REVALIDATE = "no-cache"
 
 
 def add_address(response: Response, address: ContentPath, trail: list[CID], path: str) -> None:
-    """What was asked for, and the CIDs on the way. `path` as it was asked, decoded."""
+    """Set the headers that name the content path and its CIDs. `path` is the requested path, decoded."""
     response.headers["Ipfs-Uri"] = address.uri
     response.headers["X-Ipfs-Roots"] = ",".join(map(str, trail))
-    if path.isascii() and path.isprintable():  # nothing else can stand in a header
+    if path.isascii() and path.isprintable():  # other characters are not valid in a header
         response.headers["X-Ipfs-Path"] = path
 
 
 def add_name(response: Response, request: Request, kind: str, default: str | None) -> None:
-    """Content-Disposition, by the parameters `filename` and `download`; none when nothing asks for it."""
+    """Set Content-Disposition from the `filename` and `download` parameters and the defaults, if any applies."""
     given = request.args.get("filename")
     download = request.args.get("download")
     if download is not None and download.lower() not in ("false", "0", "no"):
@@ -51,12 +51,12 @@ def add_name(response: Response, request: Request, kind: str, default: str | Non
 
 
 def add_location(response: Response, request: Request, address: ContentPath, wish: RequestedFormat) -> None:
-    """Content-Location, when `Accept` alone chose the format: caches that go by the address need another one."""
+    """Set Content-Location if only `Accept` chose the format, so that caches keyed by URL get a distinct URL."""
     if wish.format and not wish.is_in_url:
         query = [*request.args.items(multi=True), ("format", wish.format)]
         response.headers["Content-Location"] = f"{address.path}?{urlencode(query, errors='replace')}"
 
 
 def set_etag(response: Response, etag: str, weak: bool = False) -> None:
-    """Etag, in quotes."""
+    """Set the Etag header, adding the quotes."""
     response.headers["Etag"] = quote_etag(etag, weak)

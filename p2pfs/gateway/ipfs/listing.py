@@ -1,4 +1,4 @@
-"""A folder as a page."""
+"""Renders a directory listing as a paginated HTML page."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ from p2pfs.gateway.ipfs.file_names import shown
 from p2pfs.gateway.ipfs.pages import STYLE, page
 
 ROWS = 1000
-"""Entries on one page."""
+"""The number of entries per page."""
 SORTED_MOST = 20_000
-"""A folder with more is shown as it is stored: large ones are stored by hash."""
+"""A directory with more entries is listed in stored order, which for a large (HAMT) directory is hash order."""
 VERSION = hashlib.sha256(f"1{STYLE}".encode()).hexdigest()[:8]
-"""Changes with the look of the page, and so with its ETag."""
+"""Part of the ETag, so that the ETag changes with the page's design."""
 MAX_UNKNOWN = 3
-"""After so many entries whose blocks cannot be had no other is looked at: each may take seconds."""
+"""After this many entries fail to load, no more are inspected, because each failure may take seconds."""
 _ICONS = {"directory": "\U0001f4c1", "file": "\U0001f4c4", "symlink": "\U0001f517"}
 
 
 def number(text: str | None) -> int:
-    """The parameter `page`, from 1. Raises UsageError."""
+    """Parse the 1-based `page` parameter. Raises UsageError."""
     if text is None:
         return 1
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
@@ -41,12 +41,12 @@ def number(text: str | None) -> int:
 
 
 def etag(cid: CID, number: int) -> str:
-    """That of a page."""
+    """Return the ETag of one page of a listing."""
     return f"DirIndex-{VERSION}.{number}_CID-{cid}"
 
 
 def render(node: NodeClient, cid: CID, address: ContentPath, number: int) -> bytes:
-    """One page of what is in a folder. Raises NotFound for one after the last."""
+    """Render one page of a directory listing. Raises NotFound for a page past the end."""
     rows, is_last = _rows(node, cid, number)
     if not rows and number > 1:
         raise errors.NotFound(f"the folder has no page {number}")
@@ -61,7 +61,7 @@ def render(node: NodeClient, cid: CID, address: ContentPath, number: int) -> byt
 
 
 def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
-    """The entries of a page, and whether it is the last one. Only those are looked into."""
+    """Return the entries of a page and whether it is the last page. Only these entries are inspected."""
     load = partial(blocks.load, node)
     entries = dag.entries(load, cid)
     head = list(islice(entries, SORTED_MOST + 1))
@@ -77,7 +77,7 @@ def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
             try:
                 row = _look(load, row, entry.tsize)
             except errors.P2pfsError:
-                unknown += 1  # the others can be opened still
+                unknown += 1  # the other entries are still usable
         rows.append(row)
     if number == 1 and len(found) <= ROWS:
         rows.sort(key=lambda row: row.type != "directory")
@@ -85,9 +85,9 @@ def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
 
 
 def _look(load: Load, row: Entry, tsize: int) -> Entry:
-    """What an entry is. A leaf has the size that its link says."""
+    """Fill in the entry's type and size. A leaf's size is taken from its link."""
     if row.cid.is_leaf:
-        is_known = tsize or matches(row.cid.multihash, b"")  # some write no sizes
+        is_known = tsize or matches(row.cid.multihash, b"")  # some implementations omit Tsize
         return row._replace(type="file", size=tsize if is_known else None)
     block = fetch(load, row.cid)
     kind = dag.kind(row.cid, block)
@@ -95,7 +95,7 @@ def _look(load: Load, row: Entry, tsize: int) -> Entry:
 
 
 def breadcrumbs(address: ContentPath) -> str:
-    """The way to it, each name a link."""
+    """Render the path as HTML, with a link for each segment."""
     space, _, root = address.base[1:].partition("/")
     link = address.base
     parts = [f'/{space}/<a href="{link}">{escape(shown(root))}</a>']
@@ -120,7 +120,7 @@ def _summary(rows: list[Entry], number: int, is_last: bool) -> str:
 def _row(here: str, entry: Entry) -> str:
     name, cid = entry.name, str(entry.cid)
     link = f"{here}/{escaped(name)}" + "/" * (entry.type == "directory")
-    # Names beyond ASCII escaped twice, as Kubo does: its tests look for that, and `names.wished` knows it.
+    # Encode non-ASCII names twice, as Kubo does. Its tests expect that, and `file_names.wished` decodes it.
     filename = escaped(name) if name.isascii() else quote(escaped(name), safe="")
     size = "" if entry.size is None or entry.type != "file" else size_text(entry.size)
     return (
@@ -131,7 +131,7 @@ def _row(here: str, entry: Entry) -> str:
 
 
 def size_text(size: int) -> str:
-    """Bytes for people: 1.5 MiB."""
+    """Format a byte count for display, such as 1.5 MiB."""
     if size < 1024:
         return f"{size} B"
     value, unit = size / 1024, "KiB"

@@ -1,4 +1,4 @@
-"""Pages that are made here: how they look, and refusals that people can read."""
+"""The HTML template and style of the pages that the IPFS gateway generates, and its error pages."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ code{overflow-wrap:anywhere}ul{list-style:none;margin:0;padding-left:1.5rem}
 """
 _STYLE_HASH = base64.b64encode(hashlib.sha256(STYLE.encode()).digest()).decode()
 POLICY = f"default-src 'none'; style-src 'sha256-{_STYLE_HASH}'; base-uri 'none'; form-action 'none'"
-"""Of our own pages: nothing in them runs or is fetched, whatever somebody called a file."""
+"""The Content-Security-Policy of generated pages. Nothing can run or load, whatever a file name contains."""
 HTML = "text/html; charset=utf-8"
 
 
 def page(title: str, body: str) -> bytes:
-    """A whole page. `title` is text, `body` is HTML."""
+    """Render a complete HTML document. `title` is plain text and `body` is HTML."""
     return (
         f'<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n<title>{escape(title)}</title>\n'
         f'<meta name="viewport" content="width=device-width">\n<style>{STYLE}</style>\n</head>\n<body>\n{body}</body>\n'
@@ -43,7 +43,7 @@ def page(title: str, body: str) -> bytes:
 
 
 def refuse(error: errors.P2pfsError, accept: str) -> Response:
-    """The answer to what went wrong: a page for browsers, a line of text for others."""
+    """Build an error response: an HTML page for browsers and a line of text for other clients."""
     response = refusal(error)
     if wants_page(accept):
         title = response.status

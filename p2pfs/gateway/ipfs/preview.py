@@ -1,4 +1,4 @@
-"""A document (dag-json, dag-cbor) as a page: what it says, with its links to follow."""
+"""Renders a dag-json or dag-cbor document as an HTML page with clickable links."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.pages import page
 
 MAX_BYTES = 64 * 1024
-"""A larger document is given as it is: a browser saves it."""
+"""A larger document is served as stored, and the browser downloads it."""
 
 
 def etag(cid: CID) -> str:
-    """That of its page."""
+    """Return the ETag of a document's preview page."""
     return f"DagIndex-{listing.VERSION}_CID-{cid}"
 
 
 def render(cid: CID, block: bytes, address: ContentPath) -> bytes:
-    """The page. Raises Malformed."""
+    """Render the preview page. Raises Malformed."""
     value, _ = dag_codecs.parse(cid, block)
     return page(str(cid), (
         f"<h1>{listing.breadcrumbs(address)}</h1>\n<p>{listing.size_text(len(block))} · "
@@ -33,7 +33,7 @@ def render(cid: CID, block: bytes, address: ContentPath) -> bytes:
 
 
 def _written(value: Any) -> str:
-    """A value as dag-json, in HTML. Lists and maps in each other are so, too: spaces before each line would add up."""
+    """Render a value as dag-json in HTML. Nesting uses nested lists, because indenting with spaces would add up."""
     if isinstance(value, CID):
         return f'{{"/": "<a href="/ipfs/{value}">{value}</a>"}}'
     if isinstance(value, bytes):

@@ -1,4 +1,4 @@
-"""Which bytes a request wants: the header `Range` (RFC 9110, 14.2) and the parameter `entity-bytes`."""
+"""Parses the `Range` header (RFC 9110, 14.2) and the `entity-bytes` parameter for the IPFS gateway."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from p2pfs.gateway.http.conditional import Stretch, parse_ranges
 __all__ = ["MAX_RANGES", "EntityBytes", "Stretch", "parse"]
 
 MAX_RANGES = 64
-"""Of one request. Players and readers of archives ask for one, or for a few."""
+"""The limit per request. Media players and archive readers ask for one range or a few."""
 _ENTITY_BYTES = re.compile(r"(-?[0-9]{1,19}):(-?[0-9]{1,19}|\*)")
 
 
 def parse(header: str, size: int) -> list[Stretch] | None:
-    """The ranges of a header, in its order, of something of `size` bytes; None: all of it.
+    """Return the requested ranges of a body of `size` bytes in header order, or None for the whole body.
 
-    Raises UsageError when no byte is in them, or they are malformed. A header that asks for more than everything is
-    ignored, since nobody needs that and it costs.
+    Raises UsageError if they are unsatisfiable or malformed. Ranges that add up to more than `size` are ignored, since
+    they are costly and have no legitimate use.
     """
     if (count := header.count("-")) > MAX_RANGES and header.lower().startswith("bytes"):
         raise errors.UsageError(f"{count} ranges; the limit is {MAX_RANGES}")
@@ -28,14 +28,14 @@ def parse(header: str, size: int) -> list[Stretch] | None:
 
 
 class EntityBytes(NamedTuple):
-    """A range of `entity-bytes=from:to`: both ends are in it, negative ones count from the end, None is the end."""
+    """An inclusive `entity-bytes=from:to` range. Negative offsets count from the end, and None means the end."""
 
     first: int
     last: int | None
 
     @classmethod
     def parse(cls, text: str) -> EntityBytes:
-        """Raises UsageError."""
+        """Parse the parameter's value. Raises UsageError."""
         match = _ENTITY_BYTES.fullmatch(text)
         if match is None:
             raise errors.UsageError(f"entity-bytes={text[:80]!r} is no range; one is FROM:TO, both whole numbers, or *")
@@ -45,7 +45,7 @@ class EntityBytes(NamedTuple):
         return cls(first, last)
 
     def of(self, size: int) -> Stretch:
-        """The bytes that it means in a file of `size` bytes; none may be left."""
+        """Resolve the range against a file of `size` bytes. The result may be empty."""
         start = self.first if self.first >= 0 else max(0, size + self.first)
         last = size - 1 if self.last is None else self.last if self.last >= 0 else size + self.last
         return Stretch(start, max(start, min(size, last + 1)))

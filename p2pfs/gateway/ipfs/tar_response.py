@@ -1,4 +1,4 @@
-"""`?format=tar`: a file or a folder with all below it, as `tar -x` takes it."""
+"""Builds `?format=tar` responses: a file or a directory tree as a tar archive."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from p2pfs.gateway.ipfs import blocks
 from p2pfs.gateway.ipfs.blocks import Small
 
 Place = tuple[bytes, ...]
-"""The names on the way from the top of the archive."""
+"""The path segments from the root of the archive."""
 END = bytes(2 * tarfile.BLOCKSIZE)
 _MODES = {"file": 0o644, "directory": 0o755, "symlink": 0o777}
 _TYPES = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "symlink": tarfile.SYMTYPE}
 
 
 def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[Made | Content | Small]:
-    """The archive. Raises Malformed at a name that would leave the folder in which it is unpacked."""
+    """Yield the archive in pieces. Raises Malformed for a name that would escape the extraction directory."""
     load = partial(blocks.load, node)
     waiting: list[Iterator[Entry]] = [iter((Entry(name.encode("utf-8", "surrogateescape"), cid, 0),))]
     folders: list[Place] = [()]
@@ -58,7 +58,7 @@ def pieces(node: NodeClient, cid: CID, name: str) -> Iterator[Made | Content | S
 
 
 def _place(folder: Place, name: bytes) -> Place:
-    """Where an entry of a folder is unpacked: foreign names may have `..` and slashes in them (IPIP-0288)."""
+    """Return the path to which an entry is extracted. Imported names may contain `..` and slashes (IPIP-0288)."""
     place = folder
     for word in name.split(b"/"):
         if word == b"..":
@@ -67,7 +67,7 @@ def _place(folder: Place, name: bytes) -> Place:
             place = (*place, word)
         if not place:
             break
-    if place == folder[: len(place)] or b"\0" in name:  # outside, or a folder that it is in
+    if place == folder[: len(place)] or b"\0" in name:  # outside the archive, or an ancestor of the entry
         raise errors.Malformed(
             f"the name {show(name)} leads elsewhere: relative UnixFS paths outside the root are not allowed in a tar; "
             "format=car gives all there is"
@@ -80,13 +80,13 @@ def _head(info: tarfile.TarInfo) -> bytes:
 
 
 def _whole(info: tarfile.TarInfo, data: bytes) -> bytes:
-    """A file with its head, and what fills its last record."""
+    """Return a file's tar header, data and padding."""
     info.size = len(data)
     return _head(info) + data + bytes(-len(data) % tarfile.BLOCKSIZE)
 
 
 def _describe(node: NodeClient, load: branch.Load, entry: Entry, path: bytes) -> tarfile.TarInfo:
-    """What the archive says of an entry, with the mode and the time that its block tells of."""
+    """Build an entry's tar header, with the mode and mtime from its UnixFS metadata."""
     info = tarfile.TarInfo(path.decode("utf-8", "surrogateescape"))
     kind, cid = "file", entry.cid
     if cid.codec == DAG_PB:

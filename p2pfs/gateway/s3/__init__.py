@@ -1,1 +1,1 @@
-"""The S3 door: buckets and objects for programs that speak the protocol of Amazon S3."""
+"""The S3 gateway, which serves buckets and objects through the Amazon S3 API."""

@@ -1,5 +1,7 @@
-"""Authorization of S3 requests. An access key's role grants permissions; ACLs and the bucket's policy grant more, also
-to anonymous callers; a Deny in the policy overrides all of them.
+"""Authorizes S3 requests.
+
+An access key's role grants permissions. ACLs and the bucket policy grant more, also to anonymous callers. A Deny in the
+policy overrides all of them.
 """
 
 from __future__ import annotations
@@ -18,27 +20,27 @@ OF_BUCKET = {
     "ListBucket": "READ", "ListBucketVersions": "READ", "ListBucketMultipartUploads": "READ",
     "PutObject": "WRITE", "DeleteObject": "WRITE", "AbortMultipartUpload": "WRITE",
 }
-"""What a bucket's ACL allows who has this permission."""
+"""The actions that a bucket ACL can allow, each with the ACL permission that it needs."""
 OF_OBJECT = frozenset(("GetObject", "GetObjectVersion"))
-"""What an object's allows who has READ."""
+"""The actions that READ in an object ACL allows."""
 EXPECTED_OWNER = "x-amz-expected-bucket-owner"
 OF_VERSIONS = frozenset((
     "GetObject", "GetObjectAcl", "GetObjectAttributes", "GetObjectTagging", "PutObjectAcl", "PutObjectTagging",
     "DeleteObject", "DeleteObjectTagging",
 ))
-"""These have other names where a version is named."""
+"""These actions have a different name when the request specifies a version."""
 OF_ROLES = BUCKET_CHANGES | {"ListAllMyBuckets"}
-"""No policy or ACL allows these."""
+"""Only a role can allow these actions, never a policy or an ACL."""
 BY_NAME = frozenset(("BypassGovernanceRetention", "PutObjectLegalHold"))
-"""These end locks: they take the role admin, or an Allow that lists them without a wildcard."""
+"""These actions can lift object locks, so they need the admin role or an Allow that lists them without a wildcard."""
 ON_POLICY = frozenset(("GetBucketPolicy", "PutBucketPolicy", "DeleteBucketPolicy"))
-"""No policy denies these to an admin key, or a mistake could not be undone."""
+"""A policy cannot deny these actions to an admin key, since a bad policy could then not be undone."""
 
 
 def need(asked: S3Request, right: Right, action: str, bucket: str, key: str = "", version_id: str = "") -> None:
-    """Check one permission; `right` is what a role needs for it. Raises S3Error.
+    """Check one permission. `right` is what a role needs for it. Raises S3Error.
 
-    A Deny holds at every gateway a second after it was written.
+    A Deny takes effect on every gateway within a second of being written.
     """
     if asked.headers.get(EXPECTED_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{EXPECTED_OWNER}: all buckets are of {acls.OWNER_ID}")
@@ -96,7 +98,7 @@ def authorize_inputs(asked: S3Request, action: str) -> None:
 
 
 def authorize_copied_tags(asked: S3Request, bucket: str, source: Object, version_id: str) -> None:
-    """For a copy that keeps the tags of `source` in `bucket`; `version_id` as the request names it. Raises S3Error."""
+    """Authorize a copy that keeps the tags of `source` in `bucket`. `version_id` is as requested. Raises S3Error."""
     if source.tags:
         need(asked, Right.READ, "GetObjectTagging", bucket, source.key, version_id)
         for action in ("PutObject", "PutObjectTagging"):  # conditions on the new tags apply to both
@@ -104,7 +106,7 @@ def authorize_copied_tags(asked: S3Request, bucket: str, source: Object, version
 
 
 def may_bypass_governance(asked: S3Request, key: str, version_id: str) -> bool:
-    """Does the request ask to override a GOVERNANCE retention of this version, and is that permitted?"""
+    """Return whether the request asks to bypass GOVERNANCE retention on this version and is permitted to."""
     if asked.headers.get(lock_documents.BYPASS, "").lower() != "true":
         return False
     try:
@@ -117,9 +119,10 @@ def may_bypass_governance(asked: S3Request, key: str, version_id: str) -> bool:
 
 
 def redact(asked: S3Request, found: Object) -> Object:
-    """The object without the tags, retention and legal hold that a Deny hides from the caller of GetObject.
+    """Return the object without the tags, retention and legal hold that a Deny hides from the caller of GetObject.
 
-    Amazon also hides them where nothing allows them; here, released versions have shown them to every reader.
+    Amazon S3 also hides them when nothing allows them. We do not, because released versions showed them to every
+    reader.
     """
     if not (found.tags or found.lock) or not (policy := asked.backend.policy(asked.bucket)):
         return found
@@ -142,7 +145,7 @@ def _authorize_loss_of_settings(asked: S3Request, bucket: Bucket) -> None:
     if is_admin:
         return
     plain = Bucket(bucket.name, bucket.seq, bucket.at)
-    if not asked.only_bucket:  # what such a key can have chosen itself, in CreateBucket
+    if not asked.only_bucket:  # exempt the settings that such a key could have chosen in CreateBucket
         plain = replace(plain, ownership=bucket.ownership)
         if bucket.lock == {"is_on": True}:
             plain = replace(plain, lock=bucket.lock, versioning=bucket.versioning)
@@ -151,14 +154,14 @@ def _authorize_loss_of_settings(asked: S3Request, bucket: Bucket) -> None:
 
 
 def need_some(asked: S3Request, right: Right) -> None:
-    """Go on only if there may be keys in the bucket that who asks may do this with: each is looked at later."""
+    """Reject the request early if the caller cannot have this right on any key. Each key is checked later."""
     bucket, lacking = asked.backend.bucket(asked.bucket), asked.lack(right, asked.bucket)
     if lacking is not None and not bucket.acl and not bucket.policy:
         raise lacking
 
 
 def _is_granted(check: Check, bucket: Bucket, by_name: bool = False) -> bool:
-    """Does the bucket's policy or an ACL allow it to a caller whose role does not?"""
+    """Return whether the bucket policy or an ACL allows the action to a caller whose role does not."""
     said = _decide_grant(check, bucket, by_name)
     if said is not None or bucket.block.get("IgnorePublicAcls"):
         return bool(said)
@@ -166,12 +169,12 @@ def _is_granted(check: Check, bucket: Bucket, by_name: bool = False) -> bool:
     if action in OF_OBJECT:
         return acls.allows(_object_acl(check, bucket), "READ", bool(asked.whose))
     if action in ("PutObjectAcl", "PutObjectTagging") and asked.query.keys().isdisjoint(("acl", "tagging")):
-        action = "PutObject"  # inputs of an upload: at Amazon the writer owns the new object
+        action = "PutObject"  # these are inputs of an upload, and in Amazon S3 the writer owns the new object
     return action in OF_BUCKET and acls.allows(bucket.acl, OF_BUCKET[action], bool(asked.whose))
 
 
 def _object_acl(check: Check, bucket: Bucket) -> str:
-    """A caller who may list a key may know that it is missing. Raises S3Error."""
+    """Return the object's ACL. For a missing object, raise S3Error only if the caller may list its key."""
     try:
         return check.asked.backend.object(bucket.name, check.key, check.version_id).acl
     except S3Error:
@@ -188,16 +191,16 @@ def _decide(check: Check, policy: str, by_name: bool = False) -> bool | None:
 
 
 def _decide_grant(check: Check, bucket: Bucket, by_name: bool = False) -> bool | None:
-    """As `_decide`, with the public access block applied."""
+    """Like `_decide`, with the public access block applied."""
     said = _decide(check, bucket.policy, by_name)
     is_restricted = bucket.block.get("RestrictPublicBuckets") and not check.asked.whose
     return None if said and is_restricted and policies.is_public(bucket.policy) else said
 
 
 def opening(asked: S3Request, bucket: Bucket, acl: str) -> str:
-    """The ACL that a request wants for what it writes, if it may have it. Raises S3Error.
+    """Check that the request may set this ACL on what it writes, and return the ACL. Raises S3Error.
 
-    Making something public takes the role admin, unless the bucket's ACL or policy shows that an admin intends it.
+    Making something public needs the admin role, unless the bucket's ACL or policy shows that an admin intends it.
     """
     if not acl:
         return acl

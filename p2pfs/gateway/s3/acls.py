@@ -1,5 +1,7 @@
-"""ACLs: a bucket or an object is open to everybody, to whoever has an access key, or to nobody else. So they have few
-forms, which S3 calls canned; what a client writes as grants is one of them, or is refused.
+"""Parses and evaluates S3 ACLs.
+
+A bucket or object is public, open to any access key, or private, so only canned ACLs are stored. Explicit grants must
+be equivalent to a canned ACL, or they are rejected.
 """
 
 from __future__ import annotations
@@ -13,19 +15,19 @@ from p2pfs.gateway.s3.xml_documents import read, value_at
 
 OWNER_ID = "p2pfs"
 OWNER = [("ID", OWNER_ID), ("DisplayName", OWNER_ID)]
-"""All buckets and objects have the same."""
+"""All buckets and objects have this owner."""
 EVERYBODY = "http://acs.amazonaws.com/groups/global/AllUsers"
 SIGNERS = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers"
-"""Whoever has an access key."""
+"""The group of all callers that have an access key."""
 Grants = frozenset[tuple[str, str]]
-"""To whom, and what."""
+"""Pairs of grantee and permission."""
 OPEN: dict[str, Grants] = {
     "public-read": frozenset(((EVERYBODY, "READ"),)),
     "public-read-write": frozenset(((EVERYBODY, "READ"), (EVERYBODY, "WRITE"))),
     "authenticated-read": frozenset(((SIGNERS, "READ"),)),
 }
 PRIVATE = frozenset(("private", "bucket-owner-read", "bucket-owner-full-control", "aws-exec-read"))
-"""What clients send and is so anyway: who has a key that may, may."""
+"""Canned ACLs that are equivalent to private here: they grant nothing beyond the access key's own rights."""
 _HEADERS = {f"x-amz-grant-{it.lower().replace('_', '-')}": it
             for it in ("READ", "WRITE", "READ_ACP", "WRITE_ACP", "FULL_CONTROL")}
 _ELEMENTS = " ".join((
@@ -36,13 +38,13 @@ _ELEMENTS = " ".join((
 
 
 def allows(acl: str, permission: str, is_signer: bool) -> bool:
-    """Does it allow this, READ or WRITE, to somebody whose access key does not, or who has none?"""
+    """Return whether the ACL grants READ or WRITE to an anonymous caller, or to any access key if `is_signer`."""
     grants = OPEN.get(acl, frozenset())
     return (EVERYBODY, permission) in grants or (is_signer and (SIGNERS, permission) in grants)
 
 
 def of_headers(headers: Mapping[str, str]) -> str:
-    """What a request wants, by its name in `OPEN`; empty: nothing is opened. Raises S3Error."""
+    """Return the ACL in the request headers as a key of `OPEN`, or an empty string if private. Raises S3Error."""
     wanted = headers.get("x-amz-acl", "private")
     grants = [
         (_grantee(text), permission)
@@ -57,7 +59,7 @@ def of_headers(headers: Mapping[str, str]) -> str:
 
 
 def of_request(headers: Mapping[str, str], body: bytes) -> str:
-    """The same for PutBucketAcl and PutObjectAcl, which take headers or an AccessControlPolicy."""
+    """Like `of_headers`, for PutBucketAcl and PutObjectAcl, which also accept an AccessControlPolicy body."""
     if not body:
         return of_headers(headers)
     root = read(body, "AccessControlPolicy", _ELEMENTS)
@@ -77,7 +79,7 @@ def _grant(item: Element) -> tuple[str, str]:
 
 
 def to_document(acl: str) -> list[tuple[str, Any]]:
-    """The content of an AccessControlPolicy."""
+    """Return the children of the AccessControlPolicy element for a canned ACL."""
     grants = [(("Group", [("URI", who)]), permission) for who, permission in sorted(OPEN.get(acl, frozenset()))]
     return [("Owner", OWNER), ("AccessControlList", [
         ("Grant", [(_element(kind), fields), ("Permission", permission)])
@@ -90,13 +92,13 @@ def _element(kind: str) -> str:
 
 
 def _grantee(text: str) -> str:
-    """Of `uri="http://…"` or `id="…"`."""
+    """Return the grantee in `uri="http://…"` or `id="…"`."""
     kind, _, value = text.strip().partition("=")
     return value.strip('"') if kind.lower() in ("uri", "id") else text
 
 
 def _name(grants: Iterable[tuple[str, str]]) -> str:
-    """What the owner has anyway says nothing."""
+    """Return the canned ACL that is equivalent to the grants, ignoring the owner's implicit FULL_CONTROL."""
     opened = frozenset(grants) - {(OWNER_ID, "FULL_CONTROL")}
     name = next((name for name, wanted in OPEN.items() if wanted == opened), "")
     if opened and not name:

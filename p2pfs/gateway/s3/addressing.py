@@ -1,4 +1,4 @@
-"""What a request names: bucket and key, from its path (`/bucket/key`) or its host (`bucket.s3.example.com/key`)."""
+"""Extracts bucket and key from path-style (`/bucket/key`) and virtual-hosted (`bucket.s3.example.com/key`) URLs."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ _IPV4 = re.compile(r"[0-9]+(?:\.[0-9]+){3}")
 
 
 class Address(NamedTuple):
-    """A bucket and a key in it; empty: none is named."""
+    """The bucket and key of a request. Each is empty if the request does not name it."""
 
     bucket: str = ""
     key: str = ""
     is_by_host: bool = False
-    """The bucket is in the host, and not in the path."""
+    """Whether the request is virtual-hosted-style, with the bucket in the host name."""
 
 
 def locate(path: str, host: str = "", domains: Collection[str] = ()) -> Address:
-    """What a raw path names, and the header Host, where it is a name below one of `domains`.
+    """Parse the raw path, taking the bucket from the Host header if that is a subdomain of one of `domains`.
 
-    Escapes are taken off once. Raises S3Error: InvalidURI, KeyTooLongError. Whether a bucket may be called so is asked
-    when one is made (`check_bucket`): any other name is one that does not exist.
+    Percent-escapes are decoded once. Raises S3Error InvalidURI or KeyTooLongError. Bucket names are validated only on
+    creation (`check_bucket`); otherwise an invalid name is simply a bucket that does not exist.
     """
     name = host.lower().partition(":")[0].rstrip(".")
     for domain in domains:
@@ -43,7 +43,7 @@ def locate(path: str, host: str = "", domains: Collection[str] = ()) -> Address:
 
 
 def check_bucket(name: str) -> None:
-    """Go on only if a bucket may have this name. Raises S3Error InvalidBucketName."""
+    """Raise S3Error InvalidBucketName unless the name is valid for a bucket."""
     if not _BUCKET.fullmatch(name) or _IPV4.fullmatch(name):
         raise S3Error("InvalidBucketName", BucketName=name)
 
@@ -53,14 +53,14 @@ def _key(raw: str) -> str:
 
 
 def check_key(key: str) -> str:
-    """The same key. Raises S3Error KeyTooLongError."""
+    """Return the key unchanged, or raise S3Error KeyTooLongError."""
     if len(key.encode()) > MAX_KEY_BYTES:
         raise S3Error("KeyTooLongError", Size=str(len(key.encode())), MaxSizeAllowed=str(MAX_KEY_BYTES))
     return key
 
 
 def _decoded(raw: str) -> str:
-    """Servers give the bytes of a path as Latin-1."""
+    """Percent-decode a path as UTF-8. WSGI passes the path's bytes as Latin-1."""
     if raw.isascii() and "%" not in raw:
         return raw
     try:

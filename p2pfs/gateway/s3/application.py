@@ -27,11 +27,11 @@ CODES: dict[type[errors.P2pfsError], str] = {
     errors.TooFewNodes: "ServiceUnavailable", errors.DeadlinePassed: "ServiceUnavailable",
     errors.Interrupted: "RequestTimeout", errors.P2pfsError: "InternalError",
 }
-"""What errors of the node are to S3 clients; a class without a row has that of its parent."""
+"""Maps node errors to S3 error codes. An unlisted class gets the code of its parent."""
 
 
 class S3Application:
-    """The WSGI application."""
+    """The WSGI application of the S3 gateway."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
@@ -40,11 +40,11 @@ class S3Application:
         self._domains: list[str] = []
 
     def obey(self, orders: dict[str, Any]) -> None:
-        """Take over what the configuration says."""
+        """Apply the configuration sent by the node."""
         self._domains = orders["domains"].split()
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        """Answer one request."""
+        """Handle one request, add the common response headers and record metrics."""
         began = time.monotonic()
         asked = S3Request(environ, self._node, self._backend, self._signers, self._domains)
         response = self._answer(asked)
@@ -85,7 +85,7 @@ def _handle(asked: S3Request) -> Response:
 
 
 def _with_hint(asked: S3Request, error: S3Error) -> S3Error:
-    """Name the likely cause where the host name begins with a bucket, but the path was taken to name one."""
+    """Add a hint to the error if the request looks virtual-hosted-style but was parsed as path-style."""
     label, dot, _ = asked.headers.get("host", "").partition(".")
     if error.code not in ("NoSuchBucket", "InvalidBucketName", "MethodNotAllowed") or not dot or label.isdigit():
         return error

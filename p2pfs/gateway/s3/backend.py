@@ -1,6 +1,6 @@
-"""Buckets and objects in the ledger, as the operations need them: found, and changed against each other's interference.
+"""The S3 gateway's metadata backend, which reads and writes buckets and objects in the ledger.
 
-A change names the rows that it was decided by. When somebody else was first it is decided anew.
+Writes use optimistic concurrency: each lists the rows that it depends on, and is recomputed if any of them changed.
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ from p2pfs.gateway.s3.rows import Bucket, Object, bucket_place, to_bucket, to_ob
 from p2pfs.gateway.s3.transaction import Transaction
 
 ATTEMPTS = 8
-"""Of one change, while others write the same rows."""
+"""The maximum number of attempts at a write that conflicts with other writers."""
 MAX_BUCKETS = 1024
 POLICY_S = 1.0
 _ID = re.compile("[0-7][0-9a-f]{15}")
 Rows = list[tuple[RowKey, str | None]]
 Decide = Callable[[Bucket, Object | None], tuple[Rows, Object | None, Sequence[Object]]]
-"""By a bucket and a key's newest version: which rows change, what to return, and the older versions that it goes by."""
+"""Given a bucket and a key's current version, returns the rows to write, the result, and the older versions it read."""
 
 
 class Backend:
-    """Safe to use from all greenlets at once. Raises S3Error."""
+    """Bucket and object operations on the ledger. All greenlets can share an instance. Methods raise S3Error."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node: NodeClient | Transaction = node
         self._small = SmallObjects(node)
         self._policies: TtlCache[str] = TtlCache(MAX_BUCKETS)
         self._seen: TtlCache[Bucket] = TtlCache(MAX_BUCKETS)
-        """As they were a moment ago: good for a change that says so, and is refused if it is not true any more."""
+        """Recently read buckets. They may be stale, so a write that relies on one is conditional on its `seq`."""
 
     def within(self, transaction: Transaction) -> Backend:
-        """A view for deletions that reads through a transaction, and stages its changes there."""
+        """Return a view for deletions that reads through a transaction and stages its writes there."""
         view = copy.copy(self)
         view._node = transaction
         return view
@@ -53,11 +53,11 @@ class Backend:
     # --- buckets -------------------------------------------------------------------------------------
 
     def bucket(self, name: str) -> Bucket:
-        """Raises S3Error NoSuchBucket."""
+        """Read a bucket's settings. Raises S3Error NoSuchBucket."""
         return self.bucket_and(name)[0]
 
     def bucket_and(self, name: str, *places: RowKey) -> tuple[Bucket, list[Object | None]]:
-        """A bucket and some of what is in it, as of one moment."""
+        """Read a bucket and the given rows from one consistent snapshot."""
         found = self._node.rows(places=[bucket_place(name), *places])["places"]
         if found[0] is None:
             raise S3Error("NoSuchBucket", BucketName=name)
@@ -66,7 +66,7 @@ class Backend:
         return bucket, [None if row is None else to_object(row) for row in found[1:]]
 
     def policy(self, name: str) -> str:
-        """Of a bucket, as it was up to POLICY_S ago; empty: there is none, or no such bucket."""
+        """Return a bucket's policy, at most POLICY_S stale. It is empty if the policy or the bucket does not exist."""
         known = self._policies.await_answer(name)
         if known is None:
             with self._policies.asking(name):
@@ -78,19 +78,19 @@ class Backend:
         return known
 
     def buckets(self, after: str = "", limit: int = 1000) -> list[Bucket]:
-        """The next ones by name."""
+        """Return up to `limit` buckets whose names sort after `after`."""
         return list(map(to_bucket, self._node.rows(after=RowKey(rows.BUCKET, "", after), limit=limit)["rows"]))
 
     def make(self, bucket: Bucket) -> None:
-        """A new bucket. Raises S3Error BucketAlreadyOwnedByYou."""
+        """Create a bucket. Raises S3Error BucketAlreadyOwnedByYou."""
         place = bucket_place(bucket.name)
         if self._node.change(Change(((place, bucket.value()),), ((place, ABSENT),))) == place:
             raise S3Error("BucketAlreadyOwnedByYou", BucketName=bucket.name)
 
     def set(self, bucket: Bucket, *by: str, **settings: Any) -> None:
-        """Other settings for a bucket; what others set at the same moment stays. Raises S3Error.
+        """Update some of a bucket's settings, preserving concurrent updates to the others. Raises S3Error.
 
-        `by`: settings that this was decided by, and that have to be still what they were.
+        `by` names the settings that the update depends on. If one of them has changed, the update is aborted.
         """
         place, now = bucket_place(bucket.name), bucket
         for _ in range(ATTEMPTS):
@@ -104,7 +104,7 @@ class Backend:
         raise S3Error("OperationAborted", BucketName=bucket.name)
 
     def remove(self, name: str) -> None:
-        """Raises S3Error NoSuchBucket, BucketNotEmpty."""
+        """Delete an empty bucket. Raises S3Error NoSuchBucket or BucketNotEmpty."""
         place = bucket_place(name)
         empty = ((rows.OBJECT, name), (rows.VERSION, name))
         outcome = self._node.change(Change(((place, None),), ((place, THERE),), empty))
@@ -114,9 +114,9 @@ class Backend:
     # --- objects -------------------------------------------------------------------------------------
 
     def object(self, bucket: str, key: str, version_id: str = "") -> Object:
-        """The newest version, or that one. A mark of deletion is found only by its id.
+        """Return the current version of a key, or the given version. A delete marker is returned only by its ID.
 
-        Raises S3Error NoSuchBucket, NoSuchKey, NoSuchVersion.
+        Raises S3Error NoSuchBucket, NoSuchKey or NoSuchVersion.
         """
         place = RowKey(rows.VERSION, bucket, key, -_number(version_id))
         found, (newest, old) = self.bucket_and(bucket, RowKey(rows.OBJECT, bucket, key), place)
@@ -132,23 +132,25 @@ class Backend:
         return old
 
     def _old(self, bucket: str, key: str, version_id: str) -> Object | None:
-        """One that is not the newest."""
+        """Look up a noncurrent version or a delete marker by its ID."""
         if version_id == rows.NULL:
             return next((it for it in self.versions(bucket, key) if it.is_null), None)
         _, (found,) = self.bucket_and(bucket, RowKey(rows.VERSION, bucket, key, -_number(version_id)))
         return found if found is not None and not found.is_null else None
 
     def read(self, bucket: str, key: str, is_read: bool) -> tuple[Object, bytes | None]:
-        """As `object`, the newest version; with its content if `is_read`, and it is small and soon at hand."""
+        """Return a key's current version, with its content if `is_read` and the content is small and readily available.
+        """
         row, content = self._small.read(bucket, key, is_read)
         if row is None:
-            return self.object(bucket, key), None  # which knows whether there is such a bucket
+            return self.object(bucket, key), None  # this tells NoSuchBucket from NoSuchKey
         return to_object(row), content
 
     def id_of(self, bucket: str, key: str, version_id: str) -> int:
-        """Where a listing continues after a version, which may have been deleted. Raises S3Error InvalidArgument.
+        """Return the position after which a listing resumes for a version marker. Raises S3Error InvalidArgument.
 
-        The position of a deleted null version is unknown: the listing repeats versions rather than skips them.
+        The version may have been deleted. The position of a deleted null version is unknown, so the listing then
+        repeats versions rather than skipping any.
         """
         if version_id != rows.NULL:
             if not _ID.fullmatch(version_id):
@@ -161,9 +163,9 @@ class Backend:
             return LAST
 
     def history(self, bucket: str, key: str, before: int, limit: int) -> tuple[list[Object], bool]:
-        """A key's versions with smaller ids, newest first, and whether the first of them is the latest.
+        """Return a key's versions with IDs below `before`, newest first, and whether the first one is the latest.
 
-        Both kinds of rows are read at one moment, since a deletion moves the next version from one to the other.
+        `object` and `version` rows are read from one snapshot, since a deletion moves the next version between them.
         """
         found = self._node.rows(
             places=[RowKey(rows.OBJECT, bucket, key)], after=RowKey(rows.VERSION, bucket, key, -before), limit=limit,
@@ -177,30 +179,31 @@ class Backend:
         return ([newest, *older], True) if newest.id < before else (older, False)
 
     def versions(self, bucket: str, key: str, before: int = 2**63) -> Iterable[Object]:
-        """Those that are not in `object` rows, newest first; `before`: only with smaller ids."""
+        """Yield a key's noncurrent versions and delete markers with IDs below `before`, newest first."""
         place = RowKey(rows.VERSION, bucket, key, -before)
         while found := self._node.rows(after=place, limit=100, until=key + "\0", is_old_enough=True)["rows"]:
             yield from to_objects(found)
             place = RowKey(*found[-1][:4])
 
     def uploads(self, bucket: str, key: str, after: int = 0) -> Iterable[Object]:
-        """Those of a key that were begun and not ended, by their ids."""
+        """Yield a key's multipart uploads that are in progress, in ID order."""
         place = RowKey(rows.UPLOAD, bucket, key, after)
         while found := self._node.rows(after=place, limit=100, until=key + "\0", is_old_enough=True)["rows"]:
             yield from to_objects(found)
             place = RowKey(*found[-1][:4])
 
     def after(self, kind: str, bucket: str) -> Callable[[str, int], Sequence[Object]]:
-        """What `paging.page` asks. The caller has looked for the bucket before, so this node's copy is new enough."""
+        """Return the row source for `paging.page`. It reads locally, as the caller's bucket lookup synced the replica.
+        """
         def ask(key: str, limit: int) -> list[Object]:
-            # A key has one row of the kind `object`, with the version 0.
+            # A key has one `object` row, and its version is 0.
             found = self._node.rows(after=RowKey(kind, bucket, key, 2**62), limit=limit, is_old_enough=True)["rows"]
             return to_objects(found)
 
         return ask
 
     def change(self, bucket_name: str, key: str, decide: Decide) -> Object | None:
-        """Have `decide` say which rows change; again when those that it was decided by have changed."""
+        """Commit the rows that `decide` returns, and call it again if the rows that it depended on have changed."""
         place = RowKey(rows.OBJECT, bucket_name, key)
         for _ in range(ATTEMPTS):
             bucket, (newest,) = self.bucket_and(bucket_name, place)
@@ -209,7 +212,7 @@ class Backend:
                 _, (now,) = self.bucket_and(bucket_name, place)
                 if (None if now is None else now.seq) == (None if newest is None else newest.seq):
                     return result
-                continue  # what was looked for may have become the newest meanwhile
+                continue  # the version sought may have become the current one in the meantime
             seen = (
                 (bucket_place(bucket_name), THERE), (place, ABSENT if newest is None else newest.seq),
                 *((it.old_place(bucket_name), it.seq) for it in older),
@@ -219,17 +222,17 @@ class Backend:
         raise S3Error("ConditionalRequestConflict", Key=key)
 
     def seen(self, name: str) -> Bucket:
-        """As it is, or was a moment ago. Raises S3Error NoSuchBucket."""
+        """Return a bucket's settings, possibly from the cache. Raises S3Error NoSuchBucket."""
         return self._seen.find(name) or self.bucket(name)
 
     def put(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,
         content: bytes | None = None,
     ) -> Object:
-        """Make this the newest version of its key. `check` raises if the one before does not allow it; None: any does.
+        """Write `new` as the current version of its key.
 
-        Then, and where no versions are kept, nobody has to look what is there. `content` is that of a small object
-        which is not stored yet.
+        `check` raises if the previous version fails a precondition. Without `check`, a write to an unversioned bucket
+        needs no prior read. `content` is the data of a small object that has not been stored yet.
         """
         seen = self.seen(bucket_name)
         change: Change | None = None
@@ -257,9 +260,9 @@ class Backend:
         return decided
 
     def delete(self, bucket_name: str, key: str, wanted: DeleteConditions = ANYTHING) -> Object | None:
-        """Remove a key, or mark it as removed where the bucket keeps versions: then the mark is returned.
+        """Delete a key. In a versioned bucket, write a delete marker and return it.
 
-        What is not there needs no condition.
+        The conditions are not checked if the key does not exist.
         """
         def decide(bucket: Bucket, newest: Object | None) -> tuple[Rows, Object | None, Sequence[Object]]:
             if any(wanted):
@@ -270,16 +273,17 @@ class Backend:
             older = functools.partial(self._older, bucket, key)
             changed = buckets.removed(bucket.row(), key, _row(bucket, newest), older, self._node.stamp_ms())
             behind = (_object(key, value) for place, value in changed if value is not None)
-            return changed, next((it for it in behind if not it.cid), None), ()  # a mark has no content
+            return changed, next((it for it in behind if not it.cid), None), ()  # a delete marker has no CID
 
         return self.change(bucket_name, key, decide)
 
     def delete_version(
         self, bucket_name: str, key: str, version_id: str, wanted: DeleteConditions = ANYTHING, may_bypass: bool = False
     ) -> Object | None:
-        """Remove one version for good; the next older one is the newest then. None: there was none.
+        """Permanently delete a version and return it, or None if it does not exist. The next older one may become
+        current.
 
-        Raises S3Error AccessDenied for one that is locked; `may_bypass`: unless GOVERNANCE alone locks it.
+        Raises S3Error AccessDenied if it is locked. `may_bypass` overrides GOVERNANCE retention, but no other lock.
         """
         def decide(bucket: Bucket, newest: Object | None) -> tuple[Rows, Object | None, Sequence[Object]]:
             is_newest = newest is not None and newest.version_id == version_id
@@ -302,7 +306,7 @@ class Backend:
         return self.change(bucket_name, key, decide)
 
     def describe(self, bucket: str, found: Object, other: Callable[[Object], Object]) -> None:
-        """Change what is kept beside an object's content, wherever it is by now."""
+        """Update a version's metadata with the function `other`, whether or not the version is still current."""
         place = found.place(bucket) if self._is_newest(bucket, found) else found.old_place(bucket)
         for _ in range(ATTEMPTS):
             _, (current,) = self.bucket_and(bucket, place)
@@ -322,20 +326,20 @@ class Backend:
 
 
 def named_version(query: Mapping[str, str]) -> str:
-    """The parameter `versionId`; empty: it is absent. Raises S3Error InvalidArgument if it has no value."""
+    """Return the `versionId` parameter, or "" if it is absent. Raises S3Error InvalidArgument if it is empty."""
     if query.get("versionId") == "":
         raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
     return query.get("versionId", "")
 
 
 def places_of(bucket: str, key: str, version_id: str) -> list[RowKey]:
-    """The rows in which a version is looked up first."""
+    """Return the keys of the rows in which a version is looked up first."""
     older = [RowKey(rows.VERSION, bucket, key, -number)] if (number := _number(version_id)) else []
     return [RowKey(rows.OBJECT, bucket, key), *older]
 
 
 def _number(version_id: str) -> int:
-    """0, older than all, where no version can be called so."""
+    """Convert a version ID to its number. An invalid ID becomes 0, which is older than every version."""
     return int(version_id, 16) if _ID.fullmatch(version_id) else 0
 
 

@@ -1,4 +1,4 @@
-"""Small objects on their way to the node and back: what many requests want at once travels in one message."""
+"""Batches concurrent reads and writes of small objects, so that many S3 requests share one request to the node."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.gateway.common.node_client import NodeClient
 
 AT_ONCE = 4
-"""Messages of a kind on their way."""
+"""The maximum number of read batches in flight, and likewise of write batches."""
 WORTH_READS = 8
-"""So many requests are worth a message of their own while another one is answered."""
+"""This many queued reads justify sending a batch while another is still in flight."""
 WORTH_WRITES = 16
-"""Each message of these costs all nodes two syncs."""
+"""The threshold for writes is higher, because each batch costs every node two fsyncs."""
 MAX_READ = 24
-"""So many rows, as large as they may be, fit into an answer beside their contents."""
+"""This many rows of the maximum size fit in one response along with their content."""
 ANSWER_S = 60.0
 
 
 class Written(NamedTuple):
-    """A content that is kept, and what became of the change that came with it."""
+    """The result of storing a small object's content and committing its ledger transaction."""
 
     cid: str
     replicas: int
     outcome: int | RowKey | None
-    """As of `NodeClient.change`; None: there was no change."""
+    """The result as from `NodeClient.change`, or None if there was no transaction."""
 
 
 class SmallObjects:
-    """Safe to use from all greenlets at once. Raises P2pfsError."""
+    """Batched access to small objects. All greenlets can share an instance. Methods raise P2pfsError."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
@@ -44,11 +44,13 @@ class SmallObjects:
         )
 
     def write(self, content: bytes, change: Change | None) -> Written:
-        """Keep a content, and then make the change, whose first row gets the content's name, size apart."""
+        """Store the content, then commit `change`. The node adds the CID to its first row; the caller sets the size."""
         return self._writes.ask((change, content), ANSWER_S)
 
     def read(self, bucket: str, key: str, is_read: bool) -> tuple[list[Any] | None, bytes | None]:
-        """An object's newest version as a row, or None; with its content if `is_read`, and it is small and at hand."""
+        """Return the current version's row or None, with the content if `is_read` and it is small and readily
+        available.
+        """
         return self._reads.ask((bucket, key, is_read), ANSWER_S)
 
     def _write(self, items: list[tuple[Change | None, bytes]]) -> list[Written | errors.P2pfsError]:

@@ -1,7 +1,8 @@
-"""The checksums of S3: one table, and how those of parts become that of the whole object.
+"""The checksum algorithms of S3, and how the checksums of parts combine into the checksum of an object.
 
-COMPOSITE is a checksum of the parts' checksums, as a multipart ETag is. FULL_OBJECT is that of the content itself,
-which CRCs allow: the CRC of two pieces follows from those of each and the length of the second.
+COMPOSITE is a checksum of the parts' checksums, like a multipart ETag. FULL_OBJECT is the checksum of the content
+itself. Only CRCs support it, since the CRC of a concatenation follows from both CRCs and the length of the second
+piece.
 """
 
 from __future__ import annotations
@@ -22,54 +23,54 @@ ALGORITHM, TYPE = f"{PREFIX}algorithm", f"{PREFIX}type"
 
 
 class Hash(Protocol):
-    """As those of hashlib are."""
+    """An incremental hash with the interface of hashlib."""
 
     def update(self, data: bytes, /) -> None:
-        """More of the content."""
+        """Add data to the hash."""
 
     def digest(self) -> bytes:
-        """The checksum of what came so far."""
+        """Return the checksum of the data added so far."""
 
 
 class Crc(NamedTuple):
     """A cyclic redundancy check."""
 
     size: int
-    """Bytes that it has."""
+    """The length of the checksum in bytes."""
     extend: Callable[[bytes, int], int]
-    """More content, and the CRC of what came before it, give that of both."""
+    """Takes more data and the CRC so far, and returns the updated CRC."""
     join: Callable[[int, int, int], int]
-    """The CRCs of two pieces, and the length of the second, give that of both."""
+    """Takes the CRCs of two pieces and the length of the second, and returns the CRC of their concatenation."""
 
 
 class Algorithm(NamedTuple):
-    """A row of the table."""
+    """A checksum algorithm that clients can choose."""
 
     name: str
-    """As in the header `x-amz-checksum-algorithm`."""
+    """The name used in the `x-amz-checksum-algorithm` header."""
     new: Callable[[], Hash]
     crc: Crc | None = None
 
     @property
     def header(self) -> str:
-        """The header, or the trailer, that carries it."""
+        """The name of the header or trailer that carries this checksum."""
         return f"{PREFIX}{self.name.lower()}"
 
     @property
     def element(self) -> str:
-        """What it is called in documents."""
+        """The name of the XML element that carries this checksum."""
         return f"Checksum{self.name}"
 
     @property
     def types(self) -> tuple[str, ...]:
-        """How those of parts may be combined; the first is meant where nobody says."""
+        """The checksum types supported for multipart uploads, the default first."""
         if self.name == "CRC64NVME":
             return (FULL_OBJECT,)
         return (COMPOSITE, FULL_OBJECT) if self.crc else (COMPOSITE,)
 
 
 class _Running:
-    """A CRC that is used like a hash."""
+    """Adapts a CRC to the `Hash` interface."""
 
     def __init__(self, crc: Crc) -> None:
         self._crc = crc
@@ -98,11 +99,11 @@ ALGORITHMS: dict[str, Algorithm] = {row.name: row for row in (
     Algorithm("XXHASH3", xxhash.xxh3_64),
     Algorithm("XXHASH128", xxhash.xxh3_128),
 )}
-"""By name: all that clients may choose."""
+"""All supported algorithms, by name."""
 
 
 def named_algorithm(headers: Mapping[str, str], header: str = ALGORITHM) -> str:
-    """The algorithm that a header names; empty: none. Raises S3Error InvalidRequest for an unknown one."""
+    """Return the algorithm that a header names, or "" if none. Raises S3Error InvalidRequest for an unknown one."""
     name = headers.get(header, "").upper()
     if name and name not in ALGORITHMS:
         raise S3Error("InvalidRequest", f"{header} must be one of {', '.join(ALGORITHMS)}")
@@ -110,23 +111,23 @@ def named_algorithm(headers: Mapping[str, str], header: str = ALGORITHM) -> str:
 
 
 def algorithm_of(sums: Mapping[str, str]) -> str:
-    """The algorithm in the `sums` of an object, an upload or a part; empty: none."""
+    """Return the algorithm in the `sums` of an object, upload or part, or "" if there is none."""
     return next((name for name in sums if name in ALGORITHMS), "")
 
 
 def elements(sums: Mapping[str, str]) -> list[tuple[str, str]]:
-    """The checksums in `sums` as XML elements."""
+    """Return the checksums in `sums` as XML elements."""
     return [(ALGORITHMS[name].element, value) for name, value in sums.items() if name in ALGORITHMS]
 
 
 def elements_with_type(sums: Mapping[str, str]) -> list[tuple[str, str]]:
-    """As `elements`, followed by ChecksumType if there are any."""
+    """Like `elements`, followed by ChecksumType if there is a checksum."""
     found = elements(sums)
     return [*found, ("ChecksumType", sums.get("type", FULL_OBJECT))] if found else []
 
 
 def compute(names: Iterable[str], pieces: Iterable[bytes]) -> dict[str, str]:
-    """The checksums of some content, by algorithm, in base64."""
+    """Compute the named checksums of the content. Return them in base64, by algorithm."""
     running = {name: ALGORITHMS[name].new() for name in names}
     for piece in pieces:
         for it in running.values():
@@ -135,21 +136,21 @@ def compute(names: Iterable[str], pieces: Iterable[bytes]) -> dict[str, str]:
 
 
 def encode(digest: bytes) -> str:
-    """As headers and documents have it."""
+    """Encode a digest in base64, as headers and XML documents carry it."""
     return base64.b64encode(digest).decode()
 
 
 class Part(NamedTuple):
-    """Of an object: its checksum, and how long it is."""
+    """The checksum and size of one part of an object."""
 
     digest: bytes
     size: int
 
 
 def combine(algorithm: Algorithm, kind: str, parts: Sequence[Part]) -> str:
-    """The checksum of an object from those of its parts, as headers have it; a COMPOSITE one ends in `-N`.
+    """Combine the checksums of parts into the object's checksum, in header format. A COMPOSITE one ends in `-N`.
 
-    `kind` is one of the algorithm's `types`.
+    `kind` must be one of the algorithm's `types`.
     """
     if kind == COMPOSITE:
         return f"{encode(_of_all(algorithm, (part.digest for part in parts)))}-{len(parts)}"
@@ -161,7 +162,7 @@ def combine(algorithm: Algorithm, kind: str, parts: Sequence[Part]) -> str:
 
 
 def etag(md5s: Sequence[bytes]) -> str:
-    """Of an object in parts: the MD5 of their MD5s, and how many there are. Without quotes."""
+    """Return the unquoted ETag of a multipart object: the MD5 of the parts' MD5s, followed by the part count."""
     return f"{_of_all(ALGORITHMS['MD5'], md5s).hex()}-{len(md5s)}"
 
 

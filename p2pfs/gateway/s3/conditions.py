@@ -1,4 +1,4 @@
-"""What a request wants to be true of the object that is there: `If-Match` and its like (RFC 9110, section 13)."""
+"""Evaluates the preconditions of S3 reads, writes and deletes, such as `If-Match` (RFC 9110, section 13)."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from p2pfs.gateway.s3.rows import Object
 
 T = TypeVar("T")
 _FOR_CACHES = ("Cache-Control", "Expires")
-"""A 304 repeats these (RFC 9110, 15.4.5)."""
+"""A 304 response repeats these headers (RFC 9110, 15.4.5)."""
 
 
 def check_read(headers: Mapping[str, str], found: Object, prefix: str = "") -> None:
-    """Raises S3Error PreconditionFailed, or NotModified. `prefix`: of the names, for the source of a copy."""
+    """Raise S3Error PreconditionFailed or NotModified if a precondition fails. `prefix` selects copy-source headers."""
     failed = failed_precondition(headers, _validators(found), is_read=True, prefix=prefix)
     if failed in NOT_MODIFIED and not prefix:
         kept = {name: found.headers[name] for name in _FOR_CACHES if name in found.headers}
@@ -30,7 +30,8 @@ def check_read(headers: Mapping[str, str], found: Object, prefix: str = "") -> N
 
 
 def write_check(headers: Mapping[str, str], key: str) -> Callable[[Object | None], None] | None:
-    """What raises S3Error if the object before this one does not allow a request to write; None: any does."""
+    """Return a check that raises S3Error if the existing object fails the write's preconditions, or None without any.
+    """
     if "if-match" not in headers and "if-none-match" not in headers:
         return None
 
@@ -48,14 +49,14 @@ def _validators(found: Object) -> Validators:
 
 
 class DeleteConditions(NamedTuple):
-    """What has to be true of what is to be removed; empty: anything may be."""
+    """The preconditions of a delete. Empty fields are not checked."""
 
     etag: str = ""
     size: str = ""
     modified: str = ""
 
     def check(self, found: Object) -> None:
-        """Raises S3Error PreconditionFailed, and InvalidArgument for what cannot be read."""
+        """Raise S3Error PreconditionFailed if a condition fails, or InvalidArgument if it is malformed."""
         if self.etag and not matches(self.etag, _validators(found), is_strong=True):
             raise S3Error("PreconditionFailed", Condition="If-Match")
         if self.size and (not found.cid or _read(int, self.size) != found.length):
@@ -68,7 +69,7 @@ ANYTHING = DeleteConditions()
 
 
 def _date(text: str) -> datetime:
-    """As HTTP writes it, or ISO 8601; to the second."""
+    """Parse an HTTP or ISO 8601 date, truncated to seconds."""
     found = parse_date(text) or datetime.fromisoformat(text)
     return (found if found.tzinfo else found.replace(tzinfo=UTC)).replace(microsecond=0)
 

@@ -1,7 +1,7 @@
-"""Every error that the S3 door answers with: its code, its HTTP status, and what it says if nobody says more.
+"""The error codes of the S3 gateway, each with its HTTP status and default message.
 
-Clients branch on the code (`NoSuchKey`, `SlowDown`) and on the status (5xx is tried again), people read the message.
-Codes are those of Amazon's "Error responses", so that programs written for S3 know them.
+Clients branch on the code (`NoSuchKey`, `SlowDown`) and the status (they retry 5xx); the message is for people. The
+codes follow Amazon's "Error responses", so that programs written for S3 recognize them.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from p2pfs import errors
 
 
 class ErrorCode(NamedTuple):
-    """A row of the table."""
+    """The HTTP status and default message of an error code."""
 
     status: int
     message: str
 
 
 ERROR_CODES: dict[str, ErrorCode] = {
-    # who asks
+    # authentication and authorization
     "AccessControlListNotSupported": ErrorCode(
         400, "An ACL opens nothing here: presigned URLs and access keys with the role read do"),
     "AccessDenied": ErrorCode(403, "Access denied"),
@@ -33,7 +33,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "SignatureDoesNotMatch": ErrorCode(
         403, "The signature is not that of this request with this access key: look at the secret key, and at proxies "
              "that change requests"),
-    # what is asked for
+    # resources and methods
     "BucketAlreadyExists": ErrorCode(409, "Somebody else has a bucket of this name"),
     "BucketAlreadyOwnedByYou": ErrorCode(409, "You have this bucket already"),
     "BucketNotEmpty": ErrorCode(409, "The bucket is not empty"),
@@ -49,7 +49,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "KeyTooLongError": ErrorCode(400, "A key has up to 1024 bytes"),
     "MethodNotAllowed": ErrorCode(405, "This method is not allowed here"),
     "NotImplemented": ErrorCode(501, "This is not implemented"),
-    # settings that a bucket or an object has not
+    # settings that a bucket or an object does not have
     "NoSuchBucketPolicy": ErrorCode(404, "The bucket has no policy"),
     "NoSuchCORSConfiguration": ErrorCode(404, "The bucket has no CORS configuration"),
     "NoSuchLifecycleConfiguration": ErrorCode(404, "The bucket has no lifecycle configuration"),
@@ -68,7 +68,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "NotModified": ErrorCode(304, "Not modified"),
     "OperationAborted": ErrorCode(409, "Somebody else changes the same thing at the same moment: try again"),
     "PreconditionFailed": ErrorCode(412, "A condition of the request does not hold"),
-    # what was sent
+    # request headers and body
     "BadRequest": ErrorCode(400, "Something is missing"),
     "BadDigest": ErrorCode(400, "The checksum is not that of the content that came"),
     "QuotaExceeded": ErrorCode(403, "The bucket may not hold so much"),
@@ -96,7 +96,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
     "RequestTimeout": ErrorCode(400, "The body did not come in time"),
     "TooManyBuckets": ErrorCode(400, "There are as many buckets as allowed"),
     "XAmzContentSHA256Mismatch": ErrorCode(400, "x-amz-content-sha256 is not the SHA-256 of the content that came"),
-    # what is our fault, and passes
+    # transient server errors
     "InternalError": ErrorCode(500, "An error of the server: try again"),
     "InsufficientStorage": ErrorCode(507, "There is no room left"),
     "ServiceUnavailable": ErrorCode(503, "Too few nodes answer: try again"),
@@ -105,7 +105,7 @@ ERROR_CODES: dict[str, ErrorCode] = {
 
 
 class S3Error(errors.Refused):
-    """An answer that is an error. `documents.refusal` writes it as XML; `fields` are elements of their own in there."""
+    """An S3 error response. `xml_documents.refusal` renders it as XML, with `fields` as additional elements."""
 
     def __init__(self, code: str, message: str = "", headers: Mapping[str, str] | None = None, **fields: str) -> None:
         self.code = code

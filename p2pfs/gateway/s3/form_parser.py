@@ -1,4 +1,4 @@
-"""Forms that browsers send: fields first, then `file`, which is read as it comes."""
+"""Parses the form of a browser-based POST upload: the fields first, then `file`, which is streamed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from p2pfs.gateway.s3.payload import Source
 
 MAX_FIELDS = 100
 MAX_FIELD_BYTES = 20 * 1024
-"""Of all fields together."""
+"""The limit for all fields together."""
 _PIECE_BYTES = 32 * 1024
 
 
@@ -26,15 +26,15 @@ class Form:
         self._source = source
         self._decoder = MultipartDecoder(options["boundary"].encode(), 4 * _PIECE_BYTES, max_parts=MAX_FIELDS)
         self._ahead = b""
-        """What was read of the file, and not used yet."""
+        """File data that was decoded but not yet consumed."""
         self._has_more = True
         self.fields: dict[str, str] = {}
-        """By their names in lower case."""
+        """The fields before the file, by lowercase name."""
         self.filename = ""
         self._read_fields()
 
     def read(self, size: int) -> bytes:
-        """The next bytes of the file, `size` at most; none: the end."""
+        """Read up to `size` bytes of the file. Returns b"" at its end."""
         while self._has_more and not self._ahead:
             event = self._next()
             if not isinstance(event, Data):
@@ -50,7 +50,7 @@ class Form:
             if isinstance(event, Epilogue):
                 raise S3Error("InvalidArgument", "POST requires exactly one file upload per request",
                               ArgumentName="file", ArgumentValue="0")
-            if isinstance(event, Field | File):  # some programs give a file's name to each
+            if isinstance(event, Field | File):  # some clients send a filename with every field
                 name, pieces = str(event.name).lower(), []
                 if name == "file":
                     break

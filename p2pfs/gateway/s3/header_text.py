@@ -1,4 +1,4 @@
-"""Text in response headers. A query or a form can carry any character, and a header cannot."""
+"""Validates and encodes text for response headers, since a query or form can carry characters that a header cannot."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NOT_IN_HEADER = re.compile("[^\t\x20-\x7e\x80-\xff]")
 
 
 def is_name(text: str) -> bool:
-    """Whether a header can have this name (RFC 9110, section 5.1)."""
+    """Return whether the text is a valid header name (RFC 9110, section 5.1)."""
     return _NAME.fullmatch(text) is not None
 
 
@@ -26,7 +26,7 @@ def check_value(name: str, value: str) -> str:
 
 
 def encode_metadata(value: str) -> str:
-    """A value that came in a header goes back unchanged. Any other is encoded by RFC 2047, as at Amazon."""
+    """Return a value that is valid in a header unchanged. Encode any other per RFC 2047, as Amazon S3 does."""
     if not _NOT_IN_HEADER.search(value):
         return value
     return f"=?UTF-8?B?{base64.b64encode(value.encode(errors='replace')).decode()}?="

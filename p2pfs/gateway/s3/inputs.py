@@ -1,6 +1,6 @@
-"""Brings the inputs of a request into one form, whether they came as headers, in the query or as fields of a form.
+"""Normalizes the inputs of an S3 request, whether they came as headers, query parameters or form fields.
 
-Handlers and policies see only the result: headers by their names in lower case, and the remaining query parameters.
+Handlers and policies see only the result: headers by lowercase name, and the remaining query parameters.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _SURROGATE = re.compile("[\udc80-\udcff]")
 
 
 def from_query(method: str, raw_query: str, headers: dict[str, str]) -> tuple[dict[str, str], dict[str, str]]:
-    """The query parameters and the headers of a request. Raises S3Error InvalidArgument."""
+    """Return the normalized query parameters and headers of a request. Raises S3Error InvalidArgument."""
     query: dict[str, str] = {}
     moved: dict[str, str] = {}
     for name, value in parse_qsl(raw_query, keep_blank_values=True, errors="surrogateescape"):
@@ -39,20 +39,20 @@ def from_query(method: str, raw_query: str, headers: dict[str, str]) -> tuple[di
         if lower.startswith(HEADERS_IN_QUERY):
             add(moved, [(lower, value)])
         elif method in ("GET", "HEAD") and name != "versionId":
-            query[name] = value  # pages repeat parameters of their own
+            query[name] = value  # web pages may repeat their own parameters
         else:
             add(query, [(name, value)])
     if not moved:
         return query, headers
     if method == "PUT":
         _drop_placeholder_checksum(moved)
-    # A header wins where it has the same bytes: its text is Latin-1, that of the query UTF-8.
+    # If both have the same bytes, keep the header. Header text is decoded as Latin-1 and query text as UTF-8.
     differing = {name: value for name, value in moved.items() if headers.get(name) != value.encode().decode("latin-1")}
     return query, add(dict(headers), differing.items())
 
 
 def _drop_placeholder_checksum(moved: dict[str, str]) -> None:
-    """The JavaScript SDK presigns a PUT before it has the body, and puts the checksum of no bytes into the URL."""
+    """The JavaScript SDK presigns a PUT before it has the body, and puts the checksum of an empty body into the URL."""
     algorithm = ALGORITHMS.get(moved.get(_SDK_ALGORITHM, "").upper())
     if algorithm is not None and moved.get(algorithm.header) in (None, encode(algorithm.new().digest())):
         del moved[_SDK_ALGORITHM]
@@ -60,7 +60,7 @@ def _drop_placeholder_checksum(moved: dict[str, str]) -> None:
 
 
 def from_form(fields: Mapping[str, str]) -> dict[str, str]:
-    """The headers that a PutObject with the same meaning would have. Raises S3Error."""
+    """Return the headers of the equivalent PutObject request. Raises S3Error."""
     headers = {name: value for name, value in fields.items() if name not in SIGNATURE}
     if acl := headers.pop("acl", ""):
         add(headers, [("x-amz-acl", acl)])

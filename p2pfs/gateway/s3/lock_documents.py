@@ -1,4 +1,4 @@
-"""Object lock as S3 clients write it: in headers with an upload, and in documents afterwards."""
+"""Parses and formats Object Lock settings in S3 headers and XML documents."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ MODE, UNTIL, HOLD = "x-amz-object-lock-mode", "x-amz-object-lock-retain-until-da
 BYPASS = "x-amz-bypass-governance-retention"
 MAX_DAYS = 100 * DAYS_OF_YEAR
 LAST_MS = 253_402_300_799_999
-"""The end of the year 9999. A date just before it is rounded up when it is read."""
+"""The end of the year 9999. Parsing can round a date just before it upward."""
 _HOLDS = {"ON": {"hold": True}, "OFF": {}}
 
 
 def of_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
-    """The lock that an upload asks for. Raises S3Error InvalidArgument."""
+    """Return the lock that an upload's headers request. Raises S3Error InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD, "OFF")
     if (mode is None) != (until is None):
         raise S3Error("InvalidArgument", f"{MODE} and {UNTIL} go together", ArgumentName=MODE)
@@ -35,25 +35,25 @@ def of_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
 
 
 def to_headers(lock: Mapping[str, Any]) -> dict[str, str]:
-    """What an answer tells of it."""
+    """Return the response headers that describe a lock."""
     told = {MODE: lock["mode"], UNTIL: date(lock["until"])} if "mode" in lock else {}
     return {**told, HOLD: "ON"} if lock.get("hold") else told
 
 
 def check_bucket(bucket: Bucket, lock: Mapping[str, Any]) -> None:
-    """Go on only if something may be locked so there. Raises S3Error InvalidRequest."""
+    """Raise S3Error InvalidRequest if a lock is requested in a bucket without Object Lock."""
     if lock and not bucket.lock:
         raise S3Error("InvalidRequest", "Bucket is missing Object Lock Configuration")
 
 
 def denied(text: str, confirmed_ms: int | None) -> S3Error:
-    """The error for what a lock forbids at that time."""
+    """Return the AccessDenied error for a lock violation, with a hint if the cluster time is unconfirmed."""
     unconfirmed = "; no retention ends while the time is not confirmed, see p2pfs-cli status"
     return S3Error("AccessDenied", text + unconfirmed if confirmed_ms is None else text)
 
 
 def read_configuration(body: bytes) -> dict[str, Any]:
-    """Of a bucket: the default for new versions. Raises S3Error MalformedXML, InvalidRetentionPeriod."""
+    """Parse a bucket's ObjectLockConfiguration. Raises S3Error MalformedXML or InvalidRetentionPeriod."""
     root = read(body, "ObjectLockConfiguration", "ObjectLockEnabled Rule Rule/DefaultRetention "
                 "Rule/DefaultRetention/Mode Rule/DefaultRetention/Days Rule/DefaultRetention/Years")
     if value_at(root, "ObjectLockEnabled") != "Enabled":
@@ -73,7 +73,7 @@ def read_configuration(body: bytes) -> dict[str, Any]:
 
 
 def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
-    """Of a version; empty: none. Raises S3Error MalformedXML."""
+    """Parse a Retention document; the result is empty for no retention. Raises S3Error MalformedXML."""
     root = read(body, "Retention", "Mode RetainUntilDate")
     if not len(root):
         return {}
@@ -84,7 +84,7 @@ def read_retention(body: bytes, now_ms: int) -> dict[str, Any]:
 
 
 def read_hold(body: bytes) -> dict[str, Any]:
-    """Of a version; empty: none. Raises S3Error MalformedXML."""
+    """Parse a LegalHold document; the result is empty for OFF. Raises S3Error MalformedXML."""
     status = value_at(read(body, "LegalHold", "Status"), "Status")
     if status not in _HOLDS:
         raise S3Error("MalformedXML", "Status is ON or OFF")
@@ -92,7 +92,7 @@ def read_hold(body: bytes) -> dict[str, Any]:
 
 
 def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
-    """Raises ValueError."""
+    """Validate a retention mode and date. Raises ValueError."""
     if mode not in MODES:
         raise ValueError(f"A retention's mode is {' or '.join(MODES)}")
     try:
@@ -106,6 +106,6 @@ def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
 
 
 def date(at_ms: int) -> str:
-    """As documents and headers have it."""
+    """Format Unix milliseconds as an ISO 8601 timestamp for XML and headers."""
     time = datetime.fromtimestamp(min(at_ms, LAST_MS) / 1000, UTC)
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -36,17 +36,19 @@ class Operation(NamedTuple):
     name: str
     method: str
     target: str
-    """What the path names: SERVICE, BUCKET or OBJECT."""
+    """The kind of resource that the path names: SERVICE, BUCKET or OBJECT."""
     subresource: str
     """The query parameter that selects the operation; empty for the target's default operation."""
     needs: Right
-    """NOTHING: the handler authorizes the request itself."""
+    """The right that a role needs. NOTHING means that the handler authorizes the request itself."""
     action: str
-    """Its name in policies."""
+    """The operation's action name in bucket policies."""
     handler: Callable[[S3Request], Response]
     inputs: tuple[str, ...] = ()
-    """Query parameters (`?name`) and headers. A trailing `*` matches any rest. Not listed are the headers that
-    `routing` lets through for every operation."""
+    """The accepted query parameters (`?name`) and headers. A trailing `*` matches any suffix.
+
+    The headers that `routing` accepts for every operation are not listed.
+    """
 
 
 def _amz(names: str) -> tuple[str, ...]:
@@ -90,7 +92,8 @@ OPERATIONS = (
               (*_LISTING, *_query("max-keys marker list-type continuation-token start-after fetch-owner"))),
     Operation("ListObjectVersions", "GET", BUCKET, "versions", READ, "ListBucketVersions", list_versions.listing,
               (*_LISTING, *_query("max-keys key-marker version-id-marker"))),
-    Operation("ListMultipartUploads", "GET", BUCKET, "uploads", READ, "ListBucketMultipartUploads", list_uploads.listing,
+    Operation("ListMultipartUploads", "GET", BUCKET, "uploads", READ, "ListBucketMultipartUploads",
+              list_uploads.listing,
               (*_LISTING, *_query("max-uploads key-marker upload-id-marker"))),
     Operation("DeleteObjects", "POST", BUCKET, "delete", NOTHING, "", delete_object.delete_many, (*_BODY, *_BYPASS)),
     Operation("PostObject", "POST", BUCKET, "", STORE, "PutObject", post_object.post,
@@ -102,10 +105,12 @@ OPERATIONS = (
     Operation("PutBucketAcl", "PUT", BUCKET, "acl", STORE, "PutBucketAcl", access_control.acl, (*_BODY, *_ACL)),
     Operation("GetBucketPolicy", "GET", BUCKET, "policy", READ, "GetBucketPolicy", access_control.policy),
     Operation("PutBucketPolicy", "PUT", BUCKET, "policy", ADMINISTER, "PutBucketPolicy", access_control.policy, _BODY),
-    Operation("DeleteBucketPolicy", "DELETE", BUCKET, "policy", ADMINISTER, "DeleteBucketPolicy", access_control.policy),
+    Operation("DeleteBucketPolicy", "DELETE", BUCKET, "policy", ADMINISTER, "DeleteBucketPolicy",
+              access_control.policy),
     Operation("GetBucketPolicyStatus", "GET", BUCKET, "policyStatus", READ, "GetBucketPolicyStatus",
               access_control.policy_status),
-    Operation("GetBucketVersioning", "GET", BUCKET, "versioning", READ, "GetBucketVersioning", bucket_settings.versioning),
+    Operation("GetBucketVersioning", "GET", BUCKET, "versioning", READ, "GetBucketVersioning",
+              bucket_settings.versioning),
     Operation("PutBucketVersioning", "PUT", BUCKET, "versioning", ADMINISTER, "PutBucketVersioning",
               bucket_settings.versioning, _BODY),
     Operation("GetObjectLockConfiguration", "GET", BUCKET, "object-lock", READ, "GetBucketObjectLockConfiguration",
@@ -153,11 +158,14 @@ OPERATIONS = (
               (*_VERSION, *_BYPASS, "if-match", *_amz("if-match-size if-match-last-modified-time"))),
     Operation("Preflight", "OPTIONS", OBJECT, "", NOTHING, "", cors.preflight),
 
-    Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes", object_attributes.attributes,
+    Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes",
+              object_attributes.attributes,
               (*_VERSION, *_CUSTOMER_KEY, *_amz("object-attributes max-parts part-number-marker"))),
     Operation("GetObjectAcl", "GET", OBJECT, "acl", READ, "GetObjectAcl", access_control.acl, _VERSION),
-    Operation("PutObjectAcl", "PUT", OBJECT, "acl", STORE, "PutObjectAcl", access_control.acl, (*_VERSION, *_BODY, *_ACL)),
-    Operation("GetObjectTagging", "GET", OBJECT, "tagging", READ, "GetObjectTagging", bucket_settings.tagging, _VERSION),
+    Operation("PutObjectAcl", "PUT", OBJECT, "acl", STORE, "PutObjectAcl", access_control.acl,
+              (*_VERSION, *_BODY, *_ACL)),
+    Operation("GetObjectTagging", "GET", OBJECT, "tagging", READ, "GetObjectTagging", bucket_settings.tagging,
+              _VERSION),
     Operation("PutObjectTagging", "PUT", OBJECT, "tagging", STORE, "PutObjectTagging", bucket_settings.tagging,
               (*_VERSION, *_BODY)),
     Operation("DeleteObjectTagging", "DELETE", OBJECT, "tagging", STORE, "DeleteObjectTagging", bucket_settings.tagging,

@@ -1,8 +1,8 @@
-"""Pages of a listing: which keys and common prefixes come next, with few questions to whoever keeps the keys.
+"""Paginates S3 listings: finds the next keys and common prefixes with few queries to the row source.
 
-An *entry* of a listing is a key or, where a delimiter is asked for, all keys that are alike up to it: a common prefix.
-Entries are in the byte order of UTF-8, which is that of Python's strings. A page has the entries that sort after its
-marker; so a marker is simply the last entry that was seen.
+An *entry* of a listing is a key or, with a delimiter, a common prefix that stands for all keys sharing it. Entries are
+in UTF-8 byte order, which is also the order of Python strings. A page holds the entries that sort after its marker, so
+a marker is simply the last entry seen.
 """
 
 from __future__ import annotations
@@ -20,66 +20,68 @@ from p2pfs.gateway.s3.error_codes import S3Error
 MAX_ENTRIES = 1000
 MAX_BUCKETS = 10_000
 ROWS_AN_ENTRY = 16
-"""Keys beyond the prefix, or within a common one, are read in vain. So a question asks for this many rows for each
-entry that the one before brought: they cost about as much as another question."""
+"""A query fetches this many rows for each entry that the previous query produced.
+
+Rows beyond the prefix or inside a common prefix are wasted, and this many cost about as much as another query.
+"""
 _LAST = chr(0x10FFFF)
 _CHECK_BYTES = 6
 _COUNT = re.compile("[0-9]{1,10}")
 
 
 class Row(Protocol):
-    """What is known of an object."""
+    """Anything that can be listed by its key."""
 
     @property
     def key(self) -> str:
-        """Its name in the bucket."""
+        """The object key."""
 
 
 AnyRow = TypeVar("AnyRow", bound=Row)
 After = Callable[[str, int], Sequence[AnyRow]]
-"""`after(key, limit)`: the first rows, up to `limit`, whose keys sort after `key`. Fewer: there are no more."""
+"""`after(key, limit)` returns the first `limit` rows whose keys sort after `key`, or fewer if there are no more."""
 
 
 class ListRequest(NamedTuple):
-    """What a page is asked for."""
+    """The parameters that select a page of a listing."""
 
     prefix: str = ""
     delimiter: str = ""
     marker: str = ""
-    """Only entries after it."""
+    """Only entries after the marker are listed."""
     max_entries: int = MAX_ENTRIES
 
 
 class Page(NamedTuple, Generic[AnyRow]):
-    """What is on it. Keys and common prefixes are each in order."""
+    """One page of a listing. Rows and common prefixes are each sorted."""
 
     rows: list[AnyRow]
     prefixes: list[str]
     next_marker: str
-    """The last entry if there are more after it, else empty."""
+    """The last entry if more follow, otherwise empty."""
 
     @property
     def is_truncated(self) -> bool:
-        """There are more."""
+        """Whether more entries follow this page."""
         return bool(self.next_marker)
 
 
 def page(after: After[AnyRow], wish: ListRequest) -> Page[AnyRow]:
-    """The next page. What it costs depends on its entries, not on how many keys they stand for."""
+    """Return the next page. The cost depends on the number of entries, not on how many keys they stand for."""
     rows: list[AnyRow] = []
     prefixes: list[str] = []
     if not wish.max_entries:
         return Page(rows, prefixes, "")
     last = ""
     at = max(_before(wish.prefix), _past(wish.marker, wish))
-    expected = wish.max_entries if wish.marker else 1  # a listing that goes on is a long one
+    expected = wish.max_entries if wish.marker else 1  # a continued listing is likely to be long
     while True:
         had = len(rows) + len(prefixes)
         limit = min(ROWS_AN_ENTRY * expected, wish.max_entries + 1 - len(rows))
         found = after(at, limit)
         for row in found:
             if row.key <= at:
-                continue  # of a common prefix that is on the page
+                continue  # inside a common prefix that is already on the page
             if not row.key.startswith(wish.prefix):
                 return Page(rows, prefixes, "")
             if len(rows) + len(prefixes) == wish.max_entries:
@@ -97,7 +99,7 @@ def page(after: After[AnyRow], wish: ListRequest) -> Page[AnyRow]:
 
 
 def _entry(key: str, wish: ListRequest) -> str:
-    """The entry that a key belongs to."""
+    """Return the entry that a key belongs to: its common prefix, or the key itself."""
     start = key.find(wish.delimiter, len(wish.prefix)) if wish.delimiter else -1
     return key if start < 0 else key[: start + len(wish.delimiter)]
 
@@ -107,45 +109,45 @@ def _is_common(entry: str, wish: ListRequest) -> bool:
 
 
 def is_folded(key: str, wish: ListRequest) -> bool:
-    """Is it listed by a common prefix?"""
+    """Return whether the key is rolled up into a common prefix."""
     return _is_common(_entry(key, wish), wish)
 
 
 def _past(marker: str, wish: ListRequest) -> str:
-    """Where to go on after a marker: behind the whole of the common prefix that it is or lies in."""
+    """Return the key to resume after. If the marker is in a common prefix, the whole prefix is skipped."""
     if marker.startswith(wish.prefix) and _is_common(marker, wish):
         return _end(_entry(marker, wish))
     return marker
 
 
 def _end(prefix: str) -> str:
-    """No key that begins with the prefix sorts after this."""
+    """Return an upper bound for all keys with this prefix."""
     return prefix + _LAST * (MAX_KEY_BYTES // 4)
 
 
 def _before(prefix: str) -> str:
-    """Every key that begins with the prefix sorts after this, and no other key lies between."""
+    """Return a string that sorts just before all keys with this prefix, with no other key in between."""
     if not prefix or prefix[-1] == "\0":
         return prefix[:-1]
     code = ord(prefix[-1]) - 1
     return _end(prefix[:-1] + chr(0xD7FF if code == 0xDFFF else code))
 
 
-# --- what the parameters of a request ask for --------------------------------------------------------------------
+# --- request parameters --------------------------------------------------------------------------------------------
 
 def wish_v1(query: Mapping[str, str]) -> ListRequest:
-    """Of ListObjects. Raises S3Error InvalidArgument."""
+    """Parse the parameters of ListObjects. Raises S3Error InvalidArgument."""
     return _wish(query, query.get("marker", ""))
 
 
 def wish_v2(query: Mapping[str, str]) -> ListRequest:
-    """Of ListObjectsV2. Raises S3Error InvalidArgument."""
+    """Parse the parameters of ListObjectsV2. Raises S3Error InvalidArgument."""
     token = query.get("continuation-token")
     return _wish(query, _opened(token) if token else query.get("start-after", ""))
 
 
 def wish_buckets(query: Mapping[str, str]) -> ListRequest:
-    """Of ListBuckets, which gives all where no number is asked for. Raises S3Error InvalidArgument."""
+    """Parse the parameters of ListBuckets, whose limit defaults to MAX_BUCKETS. Raises S3Error InvalidArgument."""
     text, token = query.get("max-buckets") or str(MAX_BUCKETS), query.get("continuation-token")
     if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) <= MAX_BUCKETS):
         raise S3Error("InvalidArgument", f"max-buckets is a whole number from 1 to {MAX_BUCKETS}",
@@ -154,7 +156,7 @@ def wish_buckets(query: Mapping[str, str]) -> ListRequest:
 
 
 def wish_versions(query: Mapping[str, str]) -> ListRequest:
-    """Of ListObjectVersions, where each key has one version. Raises S3Error InvalidArgument."""
+    """Parse the key-level parameters of ListObjectVersions. Raises S3Error InvalidArgument."""
     if query.get("version-id-marker") and not query.get("key-marker"):
         raise S3Error("InvalidArgument", "A version-id marker cannot be specified without a key marker",
                       ArgumentName="version-id-marker", ArgumentValue=query["version-id-marker"])
@@ -170,13 +172,13 @@ def _wish(query: Mapping[str, str], marker: str) -> ListRequest:
 
 
 def token(marker: str) -> str:
-    """The continuation token that stands for a marker: nothing that a client could read or should make."""
+    """Encode a marker as a checksummed continuation token, which clients should treat as opaque."""
     data = marker.encode()
     return base64.urlsafe_b64encode(_check(data) + data).decode()
 
 
 def _opened(text: str) -> str:
-    """The marker that a token stands for."""
+    """Decode a continuation token into its marker."""
     try:
         data = base64.b64decode(text, altchars=b"-_", validate=True)
         marker = data[_CHECK_BYTES:]

@@ -1,10 +1,10 @@
-"""The content of a request's body: taken out of whatever framing it came in, and checked.
+"""Decodes the body of an S3 request and verifies its checksums and chunk signatures.
 
-`x-amz-content-sha256` says what the body is: plain, or *aws-chunked*: chunks with their length in front, perhaps
-signed, and perhaps a trailer with a checksum behind them. HTTP's own chunks are another layer, taken off before.
+`x-amz-content-sha256` says whether the body is plain or *aws-chunked*: length-prefixed chunks, optionally signed and
+optionally followed by a trailer with a checksum. HTTP chunked encoding is a separate layer that is removed earlier.
 
-Source: "Signature calculations for the Authorization header: transferring a payload in multiple chunks", and the page
-on trailing headers after it, in Amazon S3's documentation.
+Source: "Signature calculations for the Authorization header: transferring a payload in multiple chunks", and the
+following page on trailing headers, in Amazon S3's documentation.
 """
 
 from __future__ import annotations
@@ -35,25 +35,25 @@ _CHECKSUM_HEADERS = frozenset(row.header for row in ALGORITHMS.values())
 
 
 class Source(Protocol):
-    """Where the body comes from; it ends with the body."""
+    """A stream that ends where the request body ends."""
 
     def read(self, size: int, /) -> bytes:
-        """Some bytes, `size` at most; none: the end."""
+        """Read up to `size` bytes. Returns b"" at EOF."""
 
 
 class Payload:
-    """The content, piece by piece. Its last byte is given only when all of it was checked; else that read raises."""
+    """A stream of the decoded content. The final read succeeds only after everything has been verified."""
 
     def __init__(self, source: Source, headers: Mapping[str, str], key: SigningKey | None = None,
                  also: Collection[str] = ()) -> None:
-        """`key` is what `Claim.check` gave. `also`: checksums that are wanted, whether the client sent them or not.
+        """`key` is the result of `Claim.check`. `also` names checksums to compute even if the client sent none.
 
-        Raises S3Error for headers that cannot be read or contradict each other.
+        Raises S3Error for malformed or contradictory headers.
         """
         kind = _kind(headers)
         length = "x-amz-decoded-content-length" if kind.is_chunked else "content-length"
         self.size = _number(headers, length)
-        """Bytes of the content; None: nobody said."""
+        """The declared content length in bytes, or None if unknown."""
         self._frames: _Plain | _Chunks = _Plain(source)
         if kind.is_chunked:
             if kind.is_signed and key is None:
@@ -65,7 +65,7 @@ class Payload:
         self.sent = [row.name for row in sent]
         """The algorithms of the `x-amz-checksum-*` headers and trailers."""
         self.algorithm = _kept_algorithm(headers, self.sent)
-        """Of the checksum that the client wants to have kept."""
+        """The algorithm of the checksum that the client wants stored."""
         names = {*self.sent, *(promise.algorithm for promise in self._promises), *also}
         if self.algorithm is not None:
             names.add(self.algorithm.name)
@@ -75,11 +75,11 @@ class Payload:
 
     @property
     def digests(self) -> dict[str, bytes]:
-        """By the algorithm's name, of all that were sent or wanted. Those of the content when all of it was read."""
+        """The digests of all sent and requested algorithms, by name. They are final once the content has been read."""
         return {name: running.digest() for name, running in self._running.items()}
 
     def read(self, size: int) -> bytes:
-        """The next bytes, `size` at most; none: the end. Raises S3Error."""
+        """Read up to `size` bytes of content. Returns b"" at EOF. Raises S3Error."""
         if self._is_checked or size <= 0:
             return b""
         wanted = size if self._left is None else min(size, self._left)
@@ -105,14 +105,14 @@ class Payload:
                 raise S3Error(promise.code, f"{promise.header} is not that of the content that came")
 
 
-# --- what the headers say ------------------------------------------------------------------------------------------
+# --- header parsing ------------------------------------------------------------------------------------------------
 
 class _Kind(NamedTuple):
-    """Of a body."""
+    """The framing of a body."""
 
     is_chunked: bool
     is_signed: bool = False
-    """Each chunk is."""
+    """Whether each chunk has a signature."""
     has_trailer: bool = False
 
 
@@ -127,7 +127,7 @@ _KINDS = {
 def _kind(headers: Mapping[str, str]) -> _Kind:
     said = headers.get("x-amz-content-sha256", "")
     if not said and _CHUNKED in _encodings(headers):
-        return _KINDS["STREAMING-UNSIGNED-PAYLOAD-TRAILER"]  # of older boto3 without credentials
+        return _KINDS["STREAMING-UNSIGNED-PAYLOAD-TRAILER"]  # sent by older boto3 without credentials
     if said in _KINDS:
         return _KINDS[said]
     if said.startswith("STREAMING-AWS4-ECDSA"):
@@ -139,17 +139,17 @@ def _kind(headers: Mapping[str, str]) -> _Kind:
 
 
 class _Promise(NamedTuple):
-    """What a header or a trailer says that a checksum of the content is."""
+    """A checksum of the content that a header or trailer declares."""
 
     header: str
     algorithm: str
     digest: bytes
     code: str = "BadDigest"
-    """Of the error if it is not."""
+    """The error code for a mismatch."""
 
 
 def _promises(fields: Mapping[str, str]) -> Iterator[_Promise]:
-    """Those of headers or trailers `x-amz-checksum-*`."""
+    """Yield the checksums in `x-amz-checksum-*` headers or trailers."""
     for row in ALGORITHMS.values():
         if row.header in fields:
             yield _Promise(row.header, row.name, _digest(fields, row.header, row, "InvalidRequest"))
@@ -165,7 +165,7 @@ def _kept_algorithm(headers: Mapping[str, str], sent: list[str]) -> Algorithm | 
 
 
 def _older_promises(headers: Mapping[str, str]) -> Iterator[_Promise]:
-    """Those of older headers."""
+    """Yield the checksums in the older `Content-MD5` and `x-amz-content-sha256` headers."""
     if "content-md5" in headers:
         yield _Promise("content-md5", "MD5", _digest(headers, "content-md5", ALGORITHMS["MD5"], "InvalidDigest"))
     said = headers.get("x-amz-content-sha256", "")
@@ -184,7 +184,7 @@ def _digest(fields: Mapping[str, str], name: str, row: Algorithm, code: str) -> 
 
 
 def kept_encoding(headers: Mapping[str, str]) -> str:
-    """The Content-Encoding of the content itself: what is left of the header when the framing is taken off."""
+    """Return the Content-Encoding to store: the header's value without `aws-chunked`."""
     return ", ".join(name for name in _encodings(headers) if name.lower() != _CHUNKED)
 
 
@@ -210,7 +210,7 @@ def _number(headers: Mapping[str, str], name: str) -> int | None:
     return int(text)
 
 
-# --- framings: each gives content, then what stands behind it --------------------------------------------------------
+# --- framing decoders: `read` returns the content, then `end` returns the trailer ----------------------------------
 
 class _Plain:
     def __init__(self, source: Source) -> None:
@@ -221,24 +221,25 @@ class _Plain:
 
 
 class _Chunks:
-    """`HEX-LENGTH[;chunk-signature=HEX] CRLF bytes CRLF` again and again; the last chunk is empty; then a trailer."""
+    """Decodes aws-chunked: repeated `HEX-LENGTH[;chunk-signature=HEX] CRLF data CRLF`, an empty chunk, and a trailer.
+    """
 
     def __init__(self, source: Source, key: SigningKey | None) -> None:
         self._source = source
         self._ahead = b""
-        """What was read of the source, and not used yet."""
+        """Bytes that were read from the source but not yet consumed."""
         self._key = key
         self._signature = key.signature if key else ""
-        """Of the chunk before."""
+        """The signature of the previous chunk."""
         self._left = 0
-        """Of this chunk."""
+        """The bytes remaining in the current chunk."""
         self._is_over = False
-        """The empty chunk came."""
+        """Whether the final, empty chunk has been read."""
         self._said = ""
         self._sha256 = hashlib.sha256()
 
     def read(self, size: int) -> bytes:
-        """Some bytes of a chunk, the last ones only if its signature is right; none after the last chunk."""
+        """Read from the current chunk, verifying its signature before returning its last bytes. Returns b"" at EOF."""
         if not self._left and not self._begin():
             return b""
         piece = self._some(min(size, self._left))
@@ -252,7 +253,7 @@ class _Chunks:
         return piece
 
     def end(self) -> dict[str, str]:
-        """The trailer, once the content is there. Raises S3Error if there is more of it."""
+        """Read the trailer after the content. Raises S3Error if there is more content."""
         if self._left or self._begin():
             raise S3Error("IncompleteBody", "The body is longer than x-amz-decoded-content-length")
         while len(self._ahead) <= MAX_TRAILER_BYTES and (more := self._source.read(_AHEAD_BYTES)):
@@ -267,7 +268,7 @@ class _Chunks:
         return fields
 
     def _begin(self) -> int:
-        """The length of the next chunk."""
+        """Read the next chunk header and return the chunk's length."""
         if self._is_over:
             return 0
         match = _CHUNK.fullmatch(self._line())
@@ -306,7 +307,7 @@ class _Chunks:
 
 
 def _parse_trailer(text: str) -> dict[str, str]:
-    """Fields with distinct names, then an empty line that ends the body."""
+    """Parse trailer fields, which must have distinct names and end with an empty line."""
     fields: dict[str, str] = {}
     at = 0
     while (match := _TRAILER_FIELD.match(text, at)) and match[1].lower() not in fields:

@@ -29,22 +29,22 @@ _ACCOUNT = re.compile(f"arn:aws:iam::[^:*?]*:root|[0-9]{{12}}|{OWNER_ID}")
 _USER = re.compile("(?:(?:arn:aws:iam::[^:]*:)?user/(?:[^*?]*/)?)?([A-Za-z0-9._-]+)")
 
 RoleOf = Callable[[str], str | None]
-"""The role of an access key; None: there is no such key."""
+"""Returns the role of an access key, or None if the key does not exist."""
 
 
 class Statement(NamedTuple):
-    """Of a policy."""
+    """One statement of a bucket policy."""
 
     is_allow: bool
     principals: tuple[str, ...]
     actions: dict[bool, list[str]]
-    """Patterns in lower case: of Action under False, of NotAction under True."""
+    """Lowercase patterns, with Action under the key False and NotAction under True."""
     resources: dict[bool, list[Value]]
-    """Likewise."""
+    """Resource under the key False and NotResource under True."""
     conditions: tuple[Condition, ...]
 
     def applies(self, who: str, action: str, resource: str, context: Context) -> bool:
-        """To this request? `who` is an access key; empty: anonymous."""
+        """Return whether the statement applies to a request. `who` is the access key, or empty if anonymous."""
         return (
             self._counts(any_of(self._is_principal(it, who) for it in self.principals))
             and self.covers(action, resource, context)
@@ -52,19 +52,19 @@ class Statement(NamedTuple):
         )
 
     def covers(self, action: str, resource: str, context: Context) -> bool:
-        """Regardless of principal and conditions."""
+        """Return whether the action and resource match, regardless of principal and conditions."""
         return self._has_action(action) and self._counts(*(
             negate(any_of(it.test(ARN + resource, matches, context) for it in values), is_negated)
             for is_negated, values in self.resources.items()
         ))
 
     def names(self, action: str) -> bool:
-        """Is the action listed without a wildcard?"""
+        """Return whether the action is listed without a wildcard."""
         return f"s3:{action}".lower() in self.actions.get(False, ())
 
     @property
     def is_public(self) -> bool:
-        """By Amazon's definition."""
+        """Whether the statement grants public access, by Amazon's definition."""
         return self.is_allow and "*" in self.principals and not any(it.limits_callers for it in self.conditions)
 
     def _has_action(self, action: str) -> bool:
@@ -87,7 +87,7 @@ class Statement(NamedTuple):
         return None if "*" in principal or "?" in principal else False
 
     def errors(self, bucket: str, role_of: RoleOf) -> Iterator[str]:
-        """Why a new policy of this bucket may not contain it."""
+        """Yield the reasons why this statement is invalid in a new policy for the bucket."""
         if len(self.actions) > 1 or len(self.resources) > 1:
             yield "A statement has either Action or NotAction, and either Resource or NotResource"
         for pattern in (it for patterns in self.actions.values() for it in patterns):
@@ -129,7 +129,7 @@ def _access_key(principal: str) -> str:
 
 def _is_in_bucket(resource: str, bucket: str) -> bool:
     name, slash, _ = resource.removeprefix(ARN).partition("/")
-    if not slash and "*" in name:  # the star may reach into the key
+    if not slash and "*" in name:  # the wildcard may extend into the key
         name = name.partition("*")[0] + "*"
     return (resource == "*" or resource.startswith(ARN)) and matches(bucket, as_pattern(name))
 
@@ -137,9 +137,9 @@ def _is_in_bucket(resource: str, bucket: str) -> bool:
 # --- evaluation --------------------------------------------------------------------------------------
 
 def decide(policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False) -> bool | None:
-    """True: allowed; False: denied, which overrides everything; None: the policy says nothing.
+    """Return True if allowed, False if explicitly denied (which overrides everything), or None if nothing applies.
 
-    `by_name`: an Allow counts only if it lists the action without a wildcard.
+    With `by_name`, an Allow counts only if it lists the action without a wildcard.
     """
     allowed = True
     for statements in _readings(policy):
@@ -151,12 +151,12 @@ def decide(policy: str, who: str, action: str, resource: str, context: Context, 
 
 
 def is_public(policy: str) -> bool:
-    """Does it allow anything to everybody?"""
+    """Return whether the policy allows anything to everyone."""
     return any(it.is_public for statements in _readings(policy) for it in statements)
 
 
 def is_public_object(policy: str, resource: str) -> bool:
-    """Does it allow everybody to read this object?"""
+    """Return whether the policy allows everyone to read this object."""
     return all(
         any(it.is_public and it.covers("GetObject", resource, lambda key: None) for it in statements)
         for statements in _readings(policy)
@@ -168,7 +168,7 @@ _DENY_ALL = Statement(False, ("*",), {False: ["*"]}, {False: [Value("*", False)]
 
 @functools.lru_cache(256)
 def _readings(policy: str) -> tuple[tuple[Statement, ...], ...]:
-    """The statements of a stored policy, once for each choice among duplicate JSON keys. All readings must allow."""
+    """Parse a stored policy once for each interpretation of duplicate JSON keys. All interpretations must allow."""
     if not policy:
         return ((),)
     readings = []
@@ -182,12 +182,12 @@ def _readings(policy: str) -> tuple[tuple[Statement, ...], ...]:
 # --- parsing -----------------------------------------------------------------------------------------
 
 def validate(policy: str, bucket: str, role_of: RoleOf) -> None:
-    """Check a policy that is being put. Raises S3Error MalformedPolicy."""
+    """Validate the policy of a PutBucketPolicy request. Raises S3Error MalformedPolicy."""
     if len(policy) > MAX_BYTES:
         raise _malformed(f"The policy is longer than {MAX_BYTES} bytes")
     document = _load(policy, None)
     statements = _statements(document)
-    if not statements:  # older versions stored such policies, which say nothing
+    if not statements:  # older releases stored such policies, which have no effect
         raise _malformed("The policy has no Statement")
     if unknown := document.keys() - {"Version", "Id", "Statement"}:
         raise _malformed(f"Unknown element {min(unknown)}")
@@ -204,7 +204,7 @@ def _malformed(message: str) -> S3Error:
 
 
 def _load(policy: str, choice: int | None) -> dict[str, Any]:
-    """`choice`: which value of a duplicate key counts, from the last one; None refuses duplicates."""
+    """Parse the JSON. `choice` selects among a duplicate key's values, counting from the last; None rejects them."""
     def to_dict(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         found: dict[str, list[Any]] = {}
         for name, value in pairs:
@@ -247,7 +247,7 @@ def _statement(it: dict[str, Any], has_variables: bool) -> Statement:
 
 
 def _either(statement: dict[str, Any], name: str) -> list[tuple[bool, list[str]]]:
-    """An element and its `Not` form, as far as they are there."""
+    """Return whichever of an element and its `Not` form are present."""
     found = [(it != name, _texts(statement[it], it)) for it in (name, f"Not{name}") if it in statement]
     if not found:
         raise _malformed(f"A statement has no {name}")

@@ -19,7 +19,7 @@ BUCKET_CHANGES = frozenset((
     "TagResource", "UntagResource", "UpdateBucketMetadataAnnotationTableConfiguration",
     "UpdateBucketMetadataInventoryTableConfiguration", "UpdateBucketMetadataJournalTableConfiguration",
 ))
-"""Only a role allows these."""
+"""Only a role can allow these actions."""
 ON_BUCKETS = BUCKET_CHANGES | LISTINGS | {
     *(f"Get{name}" for name in _SETTINGS), "GetBucketLocation", "GetBucketMetadataTableConfiguration",
     "GetBucketPolicyStatus", "ListTagsForResource",

@@ -17,7 +17,7 @@ from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
 Context = Callable[[str], str | list[str] | None]
-"""The value of a condition key in a request, by `key_name`; None: the request has none."""
+"""Returns a request's value for a condition key normalized by `key_name`, or None if it has none."""
 
 ACCOUNT_ARN = "arn:aws:iam::p2pfs:"
 """There is one account. Any account ID in a policy stands for it."""
@@ -41,7 +41,7 @@ _OPERATOR = re.compile("(?:(ForAllValues|ForAnyValue):)?(.*?)(IfExists)?", re.DO
 
 
 def key_name(text: str) -> str:
-    """Condition keys ignore case, except for the name of a tag."""
+    """Normalize a condition key. Keys are case-insensitive, except for the name of a tag."""
     kind, slash, tag = text.partition("/")
     return kind.lower() + slash + tag
 
@@ -60,7 +60,7 @@ def negate(result: bool | None, is_negated: bool = True) -> bool | None:
 # --- wildcards and variables -------------------------------------------------------------------------
 
 def matches(text: str, pattern: str) -> bool:
-    """`*` stands for any characters, `?` for one; a backslash makes the next character literal."""
+    """Match a pattern in which `*` is any characters, `?` is one, and a backslash escapes the next character."""
     return _compile(pattern).fullmatch(text) is not None
 
 
@@ -79,16 +79,16 @@ def _compile(pattern: str) -> re.Pattern[str]:
 
 
 def as_pattern(text: str) -> str:
-    """Policies have no escape character."""
+    """Convert policy text to a pattern by escaping backslashes, since policies have no escape character."""
     return text.replace("\\", "\\\\")
 
 
 class Value(NamedTuple):
-    """A string of a policy."""
+    """A string in a policy, which may contain variables."""
 
     text: str
     has_variables: bool
-    """The policy's Version is one that replaces `${...}`."""
+    """Whether the policy's Version substitutes `${...}`."""
 
     def test(self, found: str, compare: Callable[[str, str], bool], context: Context) -> bool | None:
         """Compare a request's value with this one. A variable without a value matches nothing."""
@@ -113,7 +113,7 @@ class Value(NamedTuple):
             return None
 
     def errors(self) -> Iterator[str]:
-        """Why a new policy may not contain this."""
+        """Yield the reasons why this value is invalid in a new policy."""
         if "${" in self.text and not self.has_variables:
             yield 'Policy variables need "Version": "2012-10-17"'
         if "${" in _VARIABLE.sub("", self.text):
@@ -125,7 +125,8 @@ class Value(NamedTuple):
 
 
 def _variable(text: str) -> tuple[str | None, str | None]:
-    """Key and default. An escape such as `${*}` has only a default, an unknown variable neither."""
+    """Return a variable's key and default. An escape like `${*}` has only a default; an unknown variable has neither.
+    """
     if text in ("*", "?", "$"):
         return None, text
     name, default = match.groups() if (match := _DEFAULT.fullmatch(text)) else (text.strip(), None)
@@ -196,7 +197,7 @@ class Condition(NamedTuple):
     quantifier: str
     """`ForAllValues`, `ForAnyValue`, or empty."""
     operator: str
-    """Without `Not`."""
+    """The operator's name without `Not`."""
     is_negated: bool
     is_if_exists: bool
     key: str
@@ -204,7 +205,7 @@ class Condition(NamedTuple):
 
     @classmethod
     def parse(cls, name: str, key: str, texts: list[str], has_variables: bool) -> Condition:
-        """Never fails: see `errors`."""
+        """Parse a condition. This never fails; `errors` reports what is invalid."""
         match = _OPERATOR.fullmatch(name)
         assert match is not None, "every part is optional"
         is_negated, key = match[2] in NEGATED, key_name(key)
@@ -216,7 +217,7 @@ class Condition(NamedTuple):
                    key, tuple(Value(text, has_variables) for text in texts))
 
     def holds(self, context: Context) -> bool | None:
-        """For this request."""
+        """Evaluate the condition for a request. Return None if it cannot be evaluated."""
         if self.operator not in OPERATORS or not _KEYS.fullmatch(self.key):
             return None
         value = context(self.key)
@@ -232,7 +233,7 @@ class Condition(NamedTuple):
         return negate(any_of(it.test(found, OPERATORS[self.operator], context) for it in self.values), self.is_negated)
 
     def errors(self) -> Iterator[str]:
-        """Why a new policy may not contain this."""
+        """Yield the reasons why this condition is invalid in a new policy."""
         if self.operator not in OPERATORS or (self.operator == "Null" and (self.is_if_exists or self.quantifier)):
             yield f"Unsupported condition operator {self.operator}"
             return
@@ -249,7 +250,8 @@ class Condition(NamedTuple):
 
     @property
     def limits_callers(self) -> bool:
-        """Does it hold only for fixed identities or networks? Source: "The meaning of public" in S3's User Guide."""
+        """Whether it holds only for fixed identities or networks. Source: "The meaning of public" in S3's User Guide.
+        """
         if self.is_negated or self.is_if_exists or self.quantifier == "ForAllValues" or self.operator == "Null":
             return False
         if any(re.search(r"[*?]|\$\{", it.text) for it in self.values):

@@ -31,7 +31,7 @@ _OF_ALL_ACTIONS = ("x-amz-content-sha256", "x-amz-server-side-encryption-custome
 def decide_for(
     request: Request, policy: str, who: str, action: str, resource: str, context: Context, by_name: bool = False
 ) -> bool | None:
-    """`policies.decide` for each address that the request may come from: the strictest result counts."""
+    """Call `policies.decide` for each address that the request may come from, and return the strictest result."""
     def decide_from(address: str) -> bool | None:
         return policies.decide(policy, who, action, resource,
                                lambda name: address or None if name == "aws:sourceip" else context(name), by_name)
@@ -41,7 +41,7 @@ def decide_for(
 
 
 def global_value(name: str, request: Request, who: str, node: NodeClient) -> str | None:
-    """Of an `aws:` key other than the address. `who` is an access key; empty: anonymous."""
+    """Return the value of an `aws:` key other than SourceIp. `who` is the access key, or empty if anonymous."""
     if name in ("aws:currenttime", "aws:epochtime"):
         now_ms = node.stamp_ms()
         return lock_documents.date(now_ms) if name == "aws:currenttime" else str(now_ms // 1000)
@@ -62,17 +62,17 @@ class Check(NamedTuple):
     key: str = ""
     version_id: str = ""
     tags: Mapping[str, str] | None = None
-    """Those that the object will get, where the request does not carry them."""
+    """The tags that the object will get, if the request itself does not carry them."""
     prefix: str | None = None
-    """For ListBucket on behalf of a request that is not a listing."""
+    """The prefix of a ListBucket check on behalf of a request that is not a listing."""
 
     @property
     def resource(self) -> str:
-        """Its ARN without the fixed part."""
+        """The resource's ARN without the `arn:aws:s3:::` prefix."""
         return f"{self.bucket}/{self.key}" if self.key else self.bucket
 
     def value(self, name: str) -> str | list[str] | None:
-        """A `policy_conditions.Context`. Raises S3Error for an input that is malformed."""
+        """Look up a condition key, as a `policy_conditions.Context`. Raises S3Error for a malformed input."""
         asked, detail = self.asked, name.partition(":")[2]
         if name in HEADER_KEYS:
             return asked.headers.get(HEADER_KEYS[name])
@@ -132,7 +132,7 @@ class Check(NamedTuple):
         }[name]
 
     def _header(self, name: str) -> str | None:
-        """In one spelling, so that another one does not evade a Deny."""
+        """Return a header's value in canonical form, so that another spelling cannot evade a Deny."""
         headers = self.asked.headers
         if name == "x-amz-acl":
             body = self.asked.document() if self._is_put_of("acl") else b""
@@ -147,7 +147,7 @@ class Check(NamedTuple):
 
 
 def upload_tags(headers: Mapping[str, str]) -> dict[str, str]:
-    """The tags that the headers give to a new object. A copy takes them only with the directive REPLACE."""
+    """Return the tags that the headers set on a new object. A copy uses them only with the REPLACE directive."""
     if SOURCE in headers and headers.get("x-amz-tagging-directive") != "REPLACE":
         return {}
     return dict(parse_qsl(headers.get("x-amz-tagging", ""), keep_blank_values=True))

@@ -1,4 +1,4 @@
-"""The bytes of an object that a read selects, by `Range` or by `partNumber`."""
+"""Selects the bytes of an object that a read returns, by `Range` or by `partNumber`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from p2pfs.gateway.s3.xml_documents import MAX_PARTS
 
 
 def select_range(asked: S3Request, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
-    """First byte, the one after the last, and the status. Unlike in RFC 9110, HEAD has ranges too. Raises S3Error."""
+    """Return start, exclusive end and status, and add the range's response headers. Raises S3Error.
+
+    Unlike in RFC 9110, ranges also apply to HEAD.
+    """
     if "partNumber" in asked.query:
         if "range" in asked.headers:
             raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")

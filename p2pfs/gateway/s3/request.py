@@ -1,4 +1,4 @@
-"""One S3 request: what it names, who signed it, and what that access key may."""
+"""Represents an S3 request: its bucket and key, the access key that signed it, and that key's permissions."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ from p2pfs.gateway.s3.xml_documents import MAX_BYTES
 MAX_SIGNERS = 1024
 NOTHING = Right(0)
 ENTITY_HEADERS = ("content-", "cache-control", "expires")
-"""In a form's request these describe the form, and not the file in it."""
+"""In a form upload, these headers describe the form and not the file in it."""
 FORM_HEADERS = (*ENTITY_HEADERS, "x-amz-", "if-")
 
 
 class Signers:
-    """The access keys that were asked for a moment ago."""
+    """A short-lived cache of access keys."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._known: TtlCache[dict[str, Any]] = TtlCache(MAX_SIGNERS)
 
     def find(self, access_key: str) -> dict[str, Any]:
-        """Role, bucket and secret. Raises S3Error InvalidAccessKeyId."""
+        """Return the key's role, bucket and secret. Raises S3Error InvalidAccessKeyId."""
         found = self._known.find(access_key)
         if found is None:
             try:
@@ -51,11 +51,11 @@ class Signers:
 
 
 NOBODY = {"access_key": "", "role": "", "bucket": "-"}
-"""Who signs nothing: without any right, and for a bucket that cannot be."""
+"""The identity of an anonymous caller: it has no role and is limited to an invalid bucket name."""
 
 
 class S3Request:
-    """One request."""
+    """The state of one S3 request. The address is parsed and the signature verified on first use."""
 
     def __init__(
         self, environ: dict[str, Any], node: NodeClient, backend: Backend, signers: Signers, domains: list[str]
@@ -66,12 +66,12 @@ class S3Request:
         self.backend = backend
         self.method: str = environ["REQUEST_METHOD"]
         self.id = os.urandom(8).hex().upper()
-        """Names the request in answers and in the log."""
+        """Identifies the request in responses and in the log."""
         self._signers = signers
         self._domains = domains
         self.path, _, self.raw_query = environ["RAW_URI"].partition("?")
         self.headers: dict[str, str] = environ[FIELDS]
-        """By their names in lower case. `read_query` and `adopt_form` add the inputs that came in another way."""
+        """The headers by lowercase name. `read_query` and `adopt_form` add inputs from the query and the form."""
         self.query: dict[str, str] = {}
         self.form: Form | None = None
         self._document: bytes | None = None
@@ -84,7 +84,7 @@ class S3Request:
     def adopt_form(self, form: Form, key: str) -> None:
         """Take the key and the object's headers from a form, as if this were a PutObject. Raises S3Error."""
         fields = inputs.from_form(form.fields)
-        # Other fields are the page's own: they must not pass for Referer or Origin.
+        # Other fields belong to the page and must not be mistaken for headers such as Referer or Origin.
         headers = {name: value for name, value in fields.items() if name.startswith(FORM_HEADERS)}
         transport = {name: value for name, value in self.headers.items() if not name.startswith(ENTITY_HEADERS)}
         self.headers = inputs.add(transport, headers.items())
@@ -93,27 +93,27 @@ class S3Request:
 
     @property
     def wsgi(self) -> Request:
-        """For what few operations ask: where it came from, and by which URL."""
+        """A werkzeug request, for the few operations that need the client's address or the URL."""
         return Request(self._environ)
 
     @functools.cached_property
     def address(self) -> Address:
-        """Bucket and key. Raises S3Error."""
+        """The bucket and key. Raises S3Error."""
         return locate(self.path, self.headers.get("host", ""), self._domains)
 
     @property
     def bucket(self) -> str:
-        """The bucket's name; empty: none."""
+        """The bucket name, or an empty string if the request has none."""
         return self.address.bucket
 
     @property
     def key(self) -> str:
-        """The object's key; empty: none."""
+        """The object key, or an empty string if the request has none."""
         return self.address.key
 
     @functools.cached_property
     def claim(self) -> Claim | None:
-        """The signature in the header or the URL, not verified yet; None: there is none. Raises S3Error."""
+        """The unverified signature from the header or URL, or None if there is none. Raises S3Error."""
         host_bucket = self.address.bucket if self.address.is_by_host else ""
         return read_claim(
             self.method, self.path, self.raw_query, self._environ[FIELDS], datetime.now(UTC), host_bucket=host_bucket
@@ -127,29 +127,29 @@ class S3Request:
         return signer, self.claim.check(signer["secret_key"])
 
     def sign(self, claim: Claim) -> None:
-        """Take who signed the form in the body for who asks. Raises S3Error SignatureDoesNotMatch."""
+        """Verify a form's signature and make its signer the caller. Raises S3Error SignatureDoesNotMatch."""
         signer = self._signers.find(claim.access_key)
         claim.verify(signer["secret_key"])
         self.claim, self._signed = claim, (signer, None)
 
     @property
     def whose(self) -> str:
-        """The access key that signed; empty: nobody did."""
+        """The access key that signed the request, or an empty string if it is anonymous."""
         name: str = self._signed[0]["access_key"]
         return name
 
     @property
     def only_bucket(self) -> str:
-        """The one bucket that this key is for; empty: all."""
+        """The bucket to which the access key is restricted, or an empty string if it is unrestricted."""
         name: str = self._signed[0]["bucket"]
         return name
 
     def may(self, right: Right) -> bool:
-        """Does the access key's role have this right? Raises S3Error for a wrong signature."""
+        """Return whether the access key's role has this right. Raises S3Error for an invalid signature."""
         return right in ROLES.get(self._signed[0]["role"], NOTHING)
 
     def lack(self, right: Right, bucket: str) -> S3Error | None:
-        """Why the access key does not allow this in that bucket, or at all; None: it does. Raises as `may`."""
+        """Return the error if the access key does not have this right on the bucket, or None. Raises like `may`."""
         if not self.whose:
             return S3Error("AccessDenied", "Sign the request: p2pfs-cli s3 key new makes an access key")
         if not self.may(right):
@@ -159,11 +159,11 @@ class S3Request:
         return None
 
     def payload(self, *also: str) -> Payload:
-        """The body's content, checked as it comes; with these checksums of it."""
+        """Return the body as a verifying stream that also computes the checksums named in `also`."""
         return Payload(self.body, self.headers, self._signed[1], also)
 
     def document(self, without: str = "\0") -> bytes:
-        """The body, where it is a short document; headers that begin so are of something else. Raises S3Error."""
+        """Read and verify a short body, ignoring headers with the prefix `without`. Raises S3Error."""
         if self._document is None:  # a policy's condition may have read it before the handler does
             self._document = self._read_document(without)
         return self._document

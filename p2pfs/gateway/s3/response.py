@@ -1,4 +1,4 @@
-"""Answers. Those of werkzeug can more, which nobody asks of S3, and took a sixth of the time of a small GET."""
+"""A minimal WSGI response for S3. werkzeug's has features that S3 does not need, and cost a sixth of a small GET."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _LINES = {int(status): f"{int(status)} {status.phrase}" for status in HTTPStatus
 
 
 class Response:
-    """A WSGI application that gives one answer."""
+    """A WSGI application that sends one response."""
 
     def __init__(
         self, content: bytes | Content = b"", status: int = 200, headers: Mapping[str, str] | None = None,
@@ -28,6 +28,6 @@ class Response:
         self.content = content
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
-        """As WSGI has it."""
+        """Start the response and return its body."""
         start_response(_LINES[self.status_code], [*self.headers.items()])
         return self.content if isinstance(self.content, Content) else (self.content,)

@@ -1,8 +1,8 @@
-"""Finds a request's operation, and refuses the inputs that this operation does not take.
+"""Routes an S3 request to its operation, and rejects inputs that the operation does not accept.
 
-A write is refused for any query parameter, `x-amz-` header or condition that its row in `operations` lacks, so that an
-operation or option which Amazon adds later cannot be mistaken for PutObject or DeleteObject. A read is refused only
-where it would answer another question: browsers and caches add parameters of their own to the URL of an object.
+A write is rejected for any query parameter, `x-amz-` header or precondition that its entry in `operations` does not
+list, so that an operation or option that Amazon adds later cannot be mistaken for PutObject or DeleteObject. A read is
+rejected only if it would return the wrong resource, since browsers and caches add their own parameters to object URLs.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ NOT_IMPLEMENTED = frozenset((
     "max-directory-buckets", "metadataConfiguration", "metadataTable", "metrics", "part", "restore", "select",
     "session", "torrent",
 ))
-"""Parameters that select operations of Amazon's which are missing here. Only reads need the list."""
+"""Parameters that select Amazon S3 operations that are not implemented here. Only reads need this list."""
 SUBRESOURCES = NOT_IMPLEMENTED | {operation.subresource for operation in OPERATIONS if operation.subresource}
 COMMON = frozenset(("?x-id", "x-amz-content-sha256", "x-amz-date", "x-amz-expected-bucket-owner"))
 """Inputs that are checked for every operation."""
@@ -46,7 +46,7 @@ _TARGETS = {it.name: it.target for it in OPERATIONS}
 
 
 def find(method: str, address: Address, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation:
-    """Raises S3Error NotImplemented, MethodNotAllowed or InvalidRequest."""
+    """Return the request's operation. Raises S3Error NotImplemented, MethodNotAllowed or InvalidRequest."""
     target = OBJECT if address.key else BUCKET if address.bucket else SERVICE
     # A preflight has the query of the request that it asks about.
     selectors = sorted(SUBRESOURCES.intersection(query)) if query and method != "OPTIONS" else []

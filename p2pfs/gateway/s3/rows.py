@@ -1,7 +1,7 @@
-"""Buckets and objects as rows of the ledger: what is kept of each, and where.
+"""Defines how buckets and objects are stored as ledger rows.
 
-An object's newest version is a row of the kind `object`, so that a listing reads one row a key. Older ones, and marks
-of deletion, are `version`, newest first.
+An object's current version is a row of kind `object`, so a listing reads one row per key. Noncurrent versions and
+delete markers are `version` rows, sorted newest first.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from p2pfs.gateway.s3.error_codes import S3Error
 
 BUCKET, OBJECT, VERSION, UPLOAD, PART = "bucket", "object", "version", "upload", "part"
 PLAIN_PARTS = 700
-"""So many sizes are kept one by one."""
+"""Up to this many part sizes are stored individually."""
 MAX_PART_SUMS = 2000
-"""Characters of the checksums of parts that are kept."""
+"""The checksums of an object's parts are stored only if they total at most this many characters."""
 NULL = "null"
-"""The version id of what was written while its bucket kept no versions."""
+"""The version ID of an object that was written while versioning was off or suspended."""
 
 
 def bucket_place(name: str) -> RowKey:
-    """Where a bucket's own row is."""
+    """Return the key of a bucket's own row."""
     return RowKey(BUCKET, "", name)
 
 
@@ -40,103 +40,103 @@ class Bucket:
     name: str
     seq: int
     at: int
-    """Made then; milliseconds since 1970."""
+    """The creation time in Unix milliseconds."""
     versioning: str = ""
-    """`Enabled`, `Suspended`, or empty: never asked for."""
+    """`Enabled`, `Suspended`, or empty if versioning was never configured."""
     tags: dict[str, str] = field(default_factory=dict)
     lifecycle: list[dict[str, Any]] = field(default_factory=list)
     quota: int = 0
-    """Bytes that fit in; 0: no limit."""
+    """The size limit in bytes, or 0 for no limit."""
     acl: str = ""
-    """To whom it is open (`gateway/s3/acls.py`); empty: to nobody without a key that may."""
+    """The canned ACL (`gateway/s3/acls.py`), or empty if the bucket is private."""
     policy: str = ""
-    """As it was written (`gateway/s3/policies.py`)."""
+    """The bucket policy as it was submitted (`gateway/s3/policies.py`)."""
     block: dict[str, bool] = field(default_factory=dict)
-    """What the public access block says."""
+    """The public access block settings."""
     ownership: str = ""
-    """What the ownership controls say."""
+    """The ObjectOwnership setting."""
     cors: list[dict[str, Any]] = field(default_factory=list)
-    """Rules for browsers (`gateway/s3/handlers/cors.py`)."""
+    """The CORS rules (`gateway/s3/handlers/cors.py`)."""
     lock: dict[str, Any] = field(default_factory=dict)
-    """Empty: versions cannot be locked (`core/meta/object_lock.py`)."""
+    """The Object Lock configuration (`core/meta/object_lock.py`), or empty if Object Lock is off."""
 
     def value(self) -> str:
-        """The row's value."""
+        """Serialize the settings as the row's JSON value."""
         return _dump(self, "name", "seq")
 
     def row(self) -> Row:
-        """As the ledger has it."""
+        """Return the bucket as a ledger row."""
         return Row(bucket_place(self.name), self.seq, self.value())
 
 
-@dataclass  # not frozen: that would double the time to make one, and a listing makes a thousand
+@dataclass  # not frozen, as that would double the construction time and a listing creates 1000 of these
 class Object:
-    """One version of an object, or the mark that it was deleted. Never changed: see `but`."""
+    """One version of an object, or a delete marker. Treat it as immutable, and use `but` for a modified copy."""
 
     key: str
     seq: int
     at: int
-    """Written then; milliseconds since 1970."""
+    """The write time in Unix milliseconds."""
     id: int
-    """Larger for later versions of a key."""
+    """Increases with each version of a key."""
     cid: str = ""
-    """Empty: a mark of deletion."""
+    """Empty for a delete marker."""
     size: int = 0
-    """Bytes that are kept: what clients sent has `length`."""
+    """The stored size in bytes. `length` is the size that clients see."""
     blocks: int = 0
     replicas: int = 1
     etag: str = ""
     is_null: bool = True
-    """Its version id is `null`."""
+    """Whether the version ID is `null`."""
     headers: dict[str, str] = field(default_factory=dict)
-    """Content-Type and the like, by their name as it is answered."""
+    """Content-Type and similar headers, named as in responses."""
     meta: dict[str, str] = field(default_factory=dict)
     tags: dict[str, str] = field(default_factory=dict)
     sums: dict[str, str] = field(default_factory=dict)
-    """Checksums by the algorithm's name, and `type` of a multipart one."""
+    """Checksums by algorithm name, plus `type` for a multipart checksum."""
     parts: list[Any] = field(default_factory=list)
-    """Sizes of the parts that it was uploaded in, `packed`."""
+    """The part sizes of a multipart object, encoded by `packed`."""
     part_sums: list[str] = field(default_factory=list)
-    """Their checksums, where they fit."""
+    """The checksums of the parts, if they fit in the row."""
     upload: int = 0
-    """The upload that it was completed from."""
+    """The number of the multipart upload that produced this object."""
     acl: str = ""
-    """To whom it is open, as of a bucket."""
+    """The canned ACL, as for a bucket."""
     lock: dict[str, Any] = field(default_factory=dict)
-    """What keeps this version from being removed (`core/meta/object_lock.py`)."""
+    """The retention and legal hold of this version (`core/meta/object_lock.py`)."""
     seal: dict[str, Any] = field(default_factory=dict)
-    """Of content that is encrypted with the client's key: by what it is known again, and how long it was (`size`)."""
+    """For SSE-C content, the salt and check value that verify the key, and the plaintext `size`."""
     storage: str = ""
-    """The storage class that the client named; empty: STANDARD. It is a label, and does not affect placement."""
+    """The storage class that the client named, or empty for STANDARD. It is a label and does not affect placement."""
 
     def but(self, **other: Any) -> Object:
-        """The same with other values, as `dataclasses.replace` has it, in a fifth of the time."""
+        """Return a copy with some fields replaced, like `dataclasses.replace` but five times as fast."""
         made = Object.__new__(Object)
         made.__dict__ = vars(self) | other
         assert len(vars(made)) == len(vars(self)), "no such field"
         return made
 
     def value(self) -> str:
-        """The row's value."""
+        """Serialize the version as the row's JSON value."""
         return _dump(self, "key", "seq")
 
     @property
     def version_id(self) -> str:
-        """As clients know it."""
+        """The version ID that clients see."""
         return NULL if self.is_null else f"{self.id:016x}"
 
     @property
     def storage_class(self) -> str:
-        """As responses name it."""
+        """The storage class that responses report."""
         return self.storage or "STANDARD"
 
     @property
     def part_sizes(self) -> list[int]:
-        """One for each part; none: it was not uploaded in parts."""
+        """The size of each part, or an empty list if the object was not uploaded in parts."""
         return [size for it in self.parts for size in ([it] if isinstance(it, int) else [it[0]] * it[1])]
 
     def sums_of_part(self, number: int) -> dict[str, str]:
-        """As `sums`; none where they are not kept."""
+        """Return one part's checksums in the format of `sums`, or an empty dict if they are not stored."""
         if not self.parts:
             return self.sums
         return {name: value if name == "type" else self.part_sums[number - 1] for name, value in self.sums.items()
@@ -144,31 +144,31 @@ class Object:
 
     @property
     def length(self) -> int:
-        """Bytes of the content as clients know it."""
+        """The content length that clients see, which for SSE-C is the plaintext size."""
         length: int = self.seal.get("size", 0) if self.seal else self.size
         return length
 
     @property
     def modified(self) -> datetime:
-        """When it was written."""
+        """The write time, truncated to seconds."""
         return datetime.fromtimestamp(self.at // 1000, UTC)
 
     @property
     def validators(self) -> dict[str, str]:
-        """The headers that tell this content from another."""
+        """The ETag and Last-Modified response headers."""
         return {"ETag": f'"{self.etag}"', "Last-Modified": _http_date(self.at // 1000)}
 
     @property
     def mark_headers(self) -> dict[str, str]:
-        """What an answer tells of a mark of deletion."""
+        """The response headers for a delete marker."""
         return {"x-amz-delete-marker": "true", "x-amz-version-id": self.version_id}
 
     def place(self, bucket: str) -> RowKey:
-        """Where it is as the newest of its key."""
+        """Return the key of this version's row while it is current."""
         return RowKey(OBJECT, bucket, self.key)
 
     def old_place(self, bucket: str) -> RowKey:
-        """Where it is once there is a newer one."""
+        """Return the key of this version's row once it is noncurrent."""
         return RowKey(VERSION, bucket, self.key, -self.id)
 
 
@@ -176,9 +176,9 @@ _http_date = functools.lru_cache(1024)(http_date)
 
 
 def packed(sizes: list[int]) -> list[Any]:
-    """Of many parts most are as long as their neighbours: such become a pair of size and number, to fit into a row.
+    """Encode part sizes to fit in a row. A long list is run-length encoded as [size, count] pairs.
 
-    None: they would not fit; then no part can be asked for by its number.
+    If even that does not fit, the result is empty and parts cannot be requested by number.
     """
     if len(sizes) <= PLAIN_PARTS:
         return list(sizes)
@@ -195,17 +195,17 @@ def _dump(row: Any, *without: str) -> str:
 
 
 def to_bucket(row: list[Any]) -> Bucket:
-    """From a row as the node sends it."""
+    """Decode a bucket from a row in wire format."""
     return Bucket(name=row[2], seq=row[4], **json.loads(row[5]))
 
 
 def to_object(row: list[Any]) -> Object:
-    """From a row as the node sends it."""
+    """Decode an object version from a row in wire format."""
     return _object(row, json.loads(row[5]))
 
 
 def to_objects(rows: list[list[Any]]) -> list[Object]:
-    """As `to_object`, of a whole page, whose values are read at once."""
+    """Like `to_object` for a page of rows, with a single JSON parse for all of them."""
     return list(map(_object, rows, json.loads(f"[{','.join([row[5] for row in rows])}]")))
 
 
@@ -217,4 +217,4 @@ def _object(row: list[Any], told: dict[str, Any]) -> Object:
 
 
 _UNTOLD = vars(Object("", 0, 0, 0, is_null=False))
-"""What a row that does not tell it means."""
+"""The default values of the fields that a row omits."""

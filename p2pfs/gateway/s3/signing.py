@@ -1,10 +1,10 @@
-"""Who signed a request, and is the signature right: AWS Signature versions 4 and 2, in the header or in the URL.
+"""Verifies AWS Signature Versions 4 and 2, in the Authorization header or in a presigned URL.
 
-Two steps, since the secret has to be looked up between them: `read_claim` says who claims to ask, and `Claim.check`
-whether it is true.
+There are two steps, because the secret must be looked up in between: `read_claim` extracts the access key and the
+signature, and `Claim.check` verifies them.
 
 Sources: "Authenticating Requests (AWS Signature Version 4)" and "Signing and authenticating REST requests" (version 2)
-of Amazon S3's documentation.
+in Amazon S3's documentation.
 """
 
 from __future__ import annotations
@@ -45,20 +45,20 @@ _JOINED_PARAMETER = re.compile(f"&(?:{'|'.join(SUBRESOURCES)})(?:[=&]|$)")
 
 
 class SigningKey(NamedTuple):
-    """Signs what follows the head of a request: the chunks of a body that comes in signed chunks."""
+    """Computes the signatures of the chunks and the trailer of a signed aws-chunked body."""
 
     key: bytes
     time: str
     scope: str
     signature: str
-    """Of the head: the first chunk's builds on it."""
+    """The request's seed signature, from which the first chunk's signature is chained."""
 
     def chunk(self, previous: str, sha256: str) -> str:
-        """The signature of a chunk with this SHA-256, after one with the signature `previous`."""
+        """Return the signature of a chunk with this SHA-256 that follows the signature `previous`."""
         return self._sign(f"{_V4}-PAYLOAD\n{self.time}\n{self.scope}\n{previous}\n{_NO_SHA256}\n{sha256}")
 
     def trailer(self, previous: str, sha256: str) -> str:
-        """That of the trailer."""
+        """Return the signature of a trailer with this SHA-256 that follows the signature `previous`."""
         return self._sign(f"{_V4}-TRAILER\n{self.time}\n{self.scope}\n{previous}\n{sha256}")
 
     def _sign(self, text: str) -> str:
@@ -66,20 +66,20 @@ class SigningKey(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """Somebody says to have the secret of an access key, and shows a signature for it."""
+    """An access key and a signature that has not been verified yet."""
 
     access_key: str
     version: int
-    """Of the signature: 4 or 2."""
+    """The signature version: 4 or 2."""
     is_in_url: bool
-    """Presigned: whoever has the URL may use it."""
+    """Whether the signature is in a presigned URL, which anyone who has it may use."""
     expires_at: datetime | None
-    """Where it is in the URL."""
+    """The expiry time of a presigned URL."""
     scope: str
-    """Date, region, service and `aws4_request`; empty for version 2. Any region is taken."""
+    """The credential scope (date, region, service, `aws4_request`), or empty for version 2. Any region is accepted."""
     string_to_sign: str
     canonical_request: str
-    """What the SHA-256 in `string_to_sign` is of; empty for version 2."""
+    """The text whose SHA-256 appears in `string_to_sign`, or empty for version 2."""
     signature: str
 
     @property
@@ -88,9 +88,9 @@ class Claim(NamedTuple):
         return self.scope.split("/")[1] if self.scope else ""
 
     def check(self, secret: str) -> SigningKey | None:
-        """Go on only if the signature is right. Raises S3Error SignatureDoesNotMatch.
+        """Verify the signature. Raises S3Error SignatureDoesNotMatch.
 
-        The key for the chunks of the body; None for version 2, which has no signed chunks.
+        Returns the key for verifying the body's chunks, or None for version 2, which has no signed chunks.
         """
         key = self.verify(secret)
         if self.version == 2:
@@ -98,7 +98,7 @@ class Claim(NamedTuple):
         return SigningKey(key, self.string_to_sign.split("\n")[1], self.scope, self.signature)
 
     def verify(self, secret: str) -> bytes:
-        """The same; the key that signed."""
+        """Verify the signature like `check`, and return the raw signing key."""
         key = secret.encode()
         if self.version == 2:
             self._compare(base64.b64encode(hmac.digest(key, _raw(self.string_to_sign), "sha1")).decode())
@@ -117,14 +117,14 @@ class Claim(NamedTuple):
 
 def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], now: datetime, *,
                host_bucket: str = "") -> Claim | None:
-    """What a request says of who sent it; None: nothing, it is anonymous.
+    """Extract the access key and signature from a request, or return None if it is anonymous.
 
-    `path` and `query` are as they came, undecoded; names of `headers` are in lower case, values of headers that came
-    several times are joined by commas, all bytes are Latin-1. `host_bucket` is the bucket that only the host names.
-    Raises S3Error for a claim that cannot be read, that is too old, or does not hold yet.
+    `path` and `query` are undecoded. `headers` has lowercase names, repeated values joined by commas, and bytes as
+    Latin-1. `host_bucket` is the bucket of a virtual-hosted-style request. Raises S3Error if the signature is
+    malformed, expired or not yet valid.
     """
     parameters = _parameters(query) if query else []
-    names = dict(reversed(parameters))  # the first of a name counts
+    names = dict(reversed(parameters))  # the first value of a repeated name wins
     request = _Request(method, path, parameters, names, headers, now, host_bucket)
     authorization = headers.get("authorization", "")
     ways = [bool(authorization), "X-Amz-Algorithm" in names, "AWSAccessKeyId" in names]
@@ -148,7 +148,7 @@ def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], n
 
 
 def read_form(fields: Mapping[str, str]) -> Claim:
-    """Who says to have signed the policy of a form; names of `fields` are in lower case. Raises S3Error."""
+    """Extract the signature of a form's POST policy. `fields` has lowercase names. Raises S3Error."""
     policy = fields.get("policy", "")
     if not (policy and policy.isascii()):
         raise S3Error("AccessDenied", "A form needs a policy that is signed")
@@ -172,9 +172,9 @@ class _Request(NamedTuple):
     method: str
     path: str
     parameters: list[tuple[str, str]]
-    """Decoded, as Latin-1."""
+    """The percent-decoded query parameters, with bytes as Latin-1."""
     named: dict[str, str]
-    """The first of each name."""
+    """The first value of each parameter."""
     headers: Mapping[str, str]
     now: datetime
     host_bucket: str
@@ -233,7 +233,7 @@ def _v4_in_url(request: _Request) -> Claim:
     _check_expiry(until, request.now)
     sent = request.headers.get("x-amz-content-sha256", UNSIGNED_PAYLOAD)
     payload = request.parameter("X-Amz-Content-Sha256") or sent
-    if payload != sent:  # whoever reads the body looks at the header alone
+    if payload != sent:  # the body is verified against the header only
         raise S3Error("AccessDenied", "The URL is for a request with the header x-amz-content-sha256: " + payload)
     claim = _v4(request, access_key, scope, time, request.parameter("X-Amz-SignedHeaders"), payload,
                 request.parameter("X-Amz-Signature"))
@@ -257,12 +257,12 @@ def _canonical_query(parameters: list[tuple[str, str]]) -> str:
     return "&".join(f"{name}={value}" for name, value in escaped if name != "X-Amz-Signature")
 
 
-@functools.lru_cache(32)  # a client says the same with each request
+@functools.lru_cache(32)  # a client sends the same header names with each request
 def _signed_names(signed: str, sent: tuple[str, ...]) -> tuple[str, ...]:
-    """Raises S3Error when a header was sent that has to be among them, and is not."""
+    """Split SignedHeaders. Raises S3Error if the request has a header that must be signed but is not."""
     names = tuple(signed.split(";"))
     wanted = {name for name in sent if name == "host" or name.startswith("x-amz-")}
-    unsigned = wanted - {*names, "x-amz-content-sha256"}  # which is signed as `payload`
+    unsigned = wanted - {*names, "x-amz-content-sha256"}  # that header is signed as the payload hash
     if unsigned:
         raise S3Error("AccessDenied", "There were headers present in the request which were not signed",
                       HeadersNotSigned=", ".join(sorted(unsigned)))
@@ -271,7 +271,7 @@ def _signed_names(signed: str, sent: tuple[str, ...]) -> tuple[str, ...]:
 
 @functools.lru_cache(32)
 def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
-    """Access key, which may have slashes, and scope."""
+    """Split a credential into the access key, which may contain slashes, and the scope."""
     parts = text.rsplit("/", 4)
     if len(parts) != 5 or not parts[0]:
         raise S3Error(code, "The credential is written ACCESS_KEY/YYYYMMDD/REGION/s3/aws4_request")
@@ -313,7 +313,8 @@ def _v2_in_url(request: _Request) -> Claim:
 
 
 def _v2_text(request: _Request, date: str) -> str:
-    headers = {name.lower(): value for name, value in request.parameters} | dict(request.headers)  # boto3 moves some
+    # boto3 moves some headers into the query
+    headers = {name.lower(): value for name, value in request.parameters} | dict(request.headers)
     amz = sorted((name, value.strip(" \t")) for name, value in headers.items() if name.startswith("x-amz-"))
     query = sorted((name, value) for name, value in request.parameters if name in SUBRESOURCES)
     # Version 2 does not escape its separators: two signed inputs could be sent as one, which would remove the second.
@@ -323,7 +324,7 @@ def _v2_text(request: _Request, date: str) -> str:
         raise S3Error("AccessDenied", "This request is ambiguous in signature version 2: sign it with version 4")
     resource = (f"/{request.host_bucket}" if request.host_bucket else "") + request.path
     if resource.count("/") == 1 and resource != "/":
-        resource += "/"  # a bucket alone is signed with a slash, and often sent without
+        resource += "/"  # a bare bucket path is signed with a trailing slash, but often sent without one
     if query:
         resource += "?" + "&".join(f"{name}={value}" if value else name for name, value in query)
     return "\n".join((
@@ -332,7 +333,7 @@ def _v2_text(request: _Request, date: str) -> str:
     ))
 
 
-# --- both ----------------------------------------------------------------------------------------------------------
+# --- both versions -------------------------------------------------------------------------------------------------
 
 @functools.lru_cache
 def _key_of_day(secret: str, scope: str) -> bytes:
@@ -344,7 +345,7 @@ def _key_of_day(secret: str, scope: str) -> bytes:
 
 @functools.lru_cache
 def _time(text: str) -> datetime | None:
-    """Of `20260102T030405Z`."""
+    """Parse a timestamp like `20260102T030405Z`, or return None."""
     try:
         return datetime.fromisoformat(text) if _TIME.fullmatch(text) else None
     except ValueError:
@@ -353,12 +354,12 @@ def _time(text: str) -> datetime | None:
 
 @functools.lru_cache
 def _stamp(time: datetime) -> str:
-    """The other way."""
+    """The inverse of `_time`."""
     return f"{time:%Y%m%dT%H%M%SZ}"
 
 
 def _time_of_header(headers: Mapping[str, str]) -> datetime:
-    """When the request was signed. Version 4 writes `20260102T030405Z`, version 2 the date as HTTP does."""
+    """Return the signing time. Version 4 sends it as `20260102T030405Z`, and version 2 as an HTTP date."""
     text = headers.get("x-amz-date", headers.get("date", ""))
     if time := _time(text):
         return time
@@ -395,12 +396,12 @@ def _hmac(key: bytes, text: str) -> bytes:
 
 @functools.lru_cache
 def _keyed(key: bytes) -> hmac.HMAC:
-    """OpenSSL 3 takes longer to begin one than to sign."""
+    """Cache a keyed HMAC for copying, because OpenSSL 3 takes longer to initialize one than to sign."""
     return hmac.new(key, digestmod="sha256")
 
 
 def _raw(text: str) -> bytes:
-    """The bytes that a server gave as Latin-1."""
+    """Recover the bytes that WSGI passed as Latin-1."""
     return text.encode("latin-1")
 
 
@@ -409,5 +410,5 @@ def _escaped(text: str, safe: str = "") -> str:
 
 
 def _trimmed(value: str) -> str:
-    """No spaces around it, and single ones within; of bytes, since half of a UTF-8 letter may look like a space."""
+    """Trim and collapse whitespace. This works on bytes, since a UTF-8 continuation byte can look like a space."""
     return b" ".join(_raw(value).split()).decode("latin-1")

@@ -1,8 +1,9 @@
-"""Content that this door encrypts with a key which the client sends along, and which nobody keeps (SSE-C).
+"""Implements SSE-C: the gateway encrypts content with a key that the client sends and that is never stored.
 
-Nodes see what they see of `p2pfs-cli store --encrypt`: each part of an object is a sealed stream (docs/ENCRYPTION.md)
-under the client's key. So the ETag is of the sealed bytes, and no checksum of the plain ones is kept: either would tell
-who knows a file that it is here. Until an upload is completed, the checksums of its parts are kept encrypted.
+Nodes see the same as with `p2pfs-cli store --encrypt`: each part of an object is an encrypted stream
+(docs/ENCRYPTION.md) under the client's key. The ETag is computed over the ciphertext and no plaintext checksum is
+stored, because either would let someone who knows a file confirm that it is here. Until an upload is completed, the
+checksums of its parts are stored encrypted.
 """
 
 from __future__ import annotations
@@ -25,34 +26,34 @@ from p2pfs.gateway.s3.rows import Object
 
 NAMES = "x-amz-server-side-encryption-customer-"
 OF_SOURCE = "x-amz-copy-source-server-side-encryption-customer-"
-"""The same, of the object that is copied."""
+"""The header prefix for the key of a copy's source."""
 _CHECK = b"p2pfs 1 s3 customer key"
 _MASK = b"p2pfs 1 s3 part checksum "
 _CHECK_BYTES = 16
 
 
 class CustomerKey(NamedTuple):
-    """As it came with a request."""
+    """The SSE-C key of a request."""
 
     key: bytes
     md5: str
-    """In base64, as the client says it."""
+    """The key's MD5 in base64, as the client sent it."""
 
     def headers(self) -> dict[str, str]:
-        """What an answer tells of it."""
+        """Return the SSE-C response headers."""
         return {f"{NAMES}algorithm": "AES256", f"{NAMES}key-md5": self.md5}
 
     def mark(self) -> dict[str, Any]:
-        """What is kept, to know the key again: nothing that it follows from."""
+        """Return a random salt and a check value to store. They verify the key but do not reveal it."""
         salt = os.urandom(_CHECK_BYTES)
         return {"salt": salt.hex(), "check": self._check(salt)}
 
     def has_made(self, mark: Mapping[str, Any]) -> bool:
-        """Is the mark one of this key?"""
+        """Return whether the stored salt and check value match this key."""
         return hmac.compare_digest(self._check(bytes.fromhex(mark["salt"])), mark["check"])
 
     def mask(self, mark: Mapping[str, Any], sums: Mapping[str, str]) -> dict[str, str]:
-        """Encrypt or decrypt the checksums of a part. Its mark has a random salt, so no key stream is used twice."""
+        """Encrypt or decrypt a part's checksums. Each part's `mark` has a random salt, so no keystream is reused."""
         def masked(name: str, digest: bytes) -> str:
             stream = hkdf(self.key, len(digest), bytes.fromhex(mark["salt"]), _MASK + name.encode())
             return base64.b64encode(bytes(a ^ b for a, b in zip(digest, stream, strict=True))).decode()
@@ -64,7 +65,7 @@ class CustomerKey(NamedTuple):
 
 
 def read_key(headers: Mapping[str, str], names: str = NAMES) -> CustomerKey | None:
-    """The key that a request brings; None: it brings none. Raises S3Error InvalidArgument."""
+    """Return the request's SSE-C key, or None if it has none. Raises S3Error InvalidArgument."""
     algorithm, text, md5 = (headers.get(names + name) for name in ("algorithm", "key", "key-md5"))
     if algorithm is None and text is None and md5 is None:
         return None
@@ -80,7 +81,7 @@ def read_key(headers: Mapping[str, str], names: str = NAMES) -> CustomerKey | No
 
 
 def check_key(mark: Mapping[str, Any], key: CustomerKey | None) -> None:
-    """Go on only if this is the key for what has the mark, or neither is there. Raises S3Error InvalidRequest."""
+    """Raise S3Error InvalidRequest unless the key matches the stored check value, or both are absent."""
     if bool(mark) != (key is not None):
         raise S3Error("InvalidRequest", "The object was stored with a key of the client's: it has to come along"
                       if mark else "The object was stored without a key of the client's")
@@ -88,10 +89,10 @@ def check_key(mark: Mapping[str, Any], key: CustomerKey | None) -> None:
         raise S3Error("InvalidRequest", "The object was stored with another key")
 
 
-# --- in --------------------------------------------------------------------------------------------------------------
+# --- encryption ------------------------------------------------------------------------------------------------------
 
 def keep(node: NodeClient, pieces: Pieces, described: Object, key: CustomerKey) -> Object:
-    """Store content sealed; the same object with what is known of it then."""
+    """Encrypt and store content. Return `described` with the content's fields filled in."""
     sealer = _Sealer(key.key)
     stored = node.keep(partial(sealer.pieces, pieces), {"pinned": False, "sha256": False, "chunker": "fixed-1MiB"})
     return described.but(
@@ -101,18 +102,18 @@ def keep(node: NodeClient, pieces: Pieces, described: Object, key: CustomerKey) 
 
 
 class _Sealer:
-    """Makes one sealed stream of content whose length nobody knows yet."""
+    """Encrypts content of unknown length as one stream."""
 
     def __init__(self, key: bytes) -> None:
         self.length = 0
-        """Plain bytes so far."""
+        """The number of plaintext bytes so far."""
         self.md5 = hashlib.md5(usedforsecurity=False)
-        """Of the sealed ones."""
+        """The MD5 of the ciphertext."""
         self._cipher = Cipher(key, segments.new_header(os.urandom(SALT_BYTES + PREFIX_BYTES)))
         self._number = 0
 
     def pieces(self, plain: Pieces, stay: Callable[[], None]) -> Generator[bytes, None, None]:
-        """A segment waits for the byte behind it: only so it is known not to be the last."""
+        """Yield encrypted segments. A full segment is held back until more data shows that it is not the last."""
         waiting = bytearray()
         for piece in plain(stay):
             waiting += piece
@@ -130,10 +131,10 @@ class _Sealer:
         return sealed
 
 
-# --- out -------------------------------------------------------------------------------------------------------------
+# --- decryption ------------------------------------------------------------------------------------------------------
 
 def read(node: NodeClient, found: Object, key: CustomerKey, start: int, length: int) -> Iterator[bytes]:
-    """Plain bytes of an object. Raises Corrupt for what does not open."""
+    """Yield a range of an object's plaintext. Raises Corrupt if decryption fails."""
     stop, begin, sealed_begin = start + length, 0, 0
     for size in found.part_sizes or [found.length]:
         if begin < stop and start < begin + size:
@@ -144,13 +145,13 @@ def read(node: NodeClient, found: Object, key: CustomerKey, start: int, length: 
 
 
 class Part(NamedTuple):
-    """One sealed stream of those in a content."""
+    """One of the encrypted streams that make up an object."""
 
     cid: CID
     begin: int
-    """Where it begins there."""
+    """The stream's offset in the stored content."""
     size: int
-    """Plain bytes."""
+    """The plaintext size in bytes."""
 
 
 def _read_part(node: NodeClient, part: Part, key: CustomerKey, start: int, stop: int) -> Iterator[bytes]:

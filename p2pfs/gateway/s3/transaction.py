@@ -1,7 +1,7 @@
-"""Many changes of one bucket as one change of the ledger, with optimistic concurrency control.
+"""Combines many changes to one bucket into one ledger transaction, with optimistic concurrency control.
 
-A transaction stands in for the node. It caches the rows that are read, stages changes, and answers later reads as if
-those were made. It commits only if every row that was looked up is unchanged.
+A `Transaction` stands in for the node client. It caches the rows that are read and stages writes, which later reads
+see. It commits only if every row that was looked up is unchanged.
 """
 
 from __future__ import annotations
@@ -18,23 +18,23 @@ from p2pfs.gateway.common.node_client import NodeClient
 MAX_WEIGHT = 200 * 1024
 """With one more staged change, a transaction still fits into a batch of the Raft leader."""
 SPARE_ROWS = 8
-"""More than one staged change reads or writes."""
+"""An upper bound on the rows that one staged change reads or writes."""
 MAX_PLACES = 50
-"""So many rows of the largest size fit into one response of the node."""
+"""This many rows of the maximum size fit in one response from the node."""
 PAGE = 100
 
 WireRow = list[Any]
 
 
 class Transaction:
-    """For one greenlet, and one commit. Raises P2pfsError."""
+    """A transaction for use by one greenlet and for one commit. Methods raise P2pfsError."""
 
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         self._rows: defaultdict[tuple[str, str, str], dict[RowKey, WireRow | None]] = defaultdict(dict)
-        """By kind, bucket and key: the rows as they were first read, or as they are staged."""
+        """The cached rows by kind, bucket and key, as first read or as staged."""
         self._scanned: dict[RowKey, RowKey | None] = {}
-        """By the first place of a key: up to where its rows are cached; None: all are."""
+        """Maps an object key's first row key to the last one that is cached, or to None if all its rows are cached."""
         self._reads: dict[RowKey, int] = {}
         self._writes: dict[RowKey, str | None] = {}
         self._read_weight = self._write_weight = 0
@@ -44,7 +44,7 @@ class Transaction:
 
     @property
     def is_full(self) -> bool:
-        """Another change might exceed the limits of the ledger."""
+        """Whether another change might exceed the ledger's limits."""
         return (
             max(len(self._reads), len(self._writes)) > MAX_ROWS - SPARE_ROWS
             or max(self._read_weight, self._write_weight) > MAX_WEIGHT
@@ -57,7 +57,7 @@ class Transaction:
             self._rows[place[:3]][place] = row
 
     def rows(self, **query: Any) -> dict[str, Any]:
-        """As `NodeClient.rows`: either `places`, or the next rows of one key, which may be fewer than `limit`."""
+        """Like `NodeClient.rows`. Reads either `places`, or the next rows of one key, possibly fewer than `limit`."""
         if "places" not in query:
             assert query["until"] == query["after"].key + "\0", "only the rows of one key are scanned"
             return {"rows": self._scan(query["after"], query["limit"])}
@@ -65,7 +65,7 @@ class Transaction:
         return {"places": list(map(self._read, query["places"]))}
 
     def change(self, change: Change) -> int:
-        """Stage a change that was decided by the rows of this transaction."""
+        """Stage a change that is based on rows read through this transaction."""
         for place, _ in change.seen:
             self._read(place)
         for place, value in change.rows:
@@ -75,7 +75,7 @@ class Transaction:
         return 0
 
     def commit(self) -> bool:
-        """False: a row that was read has changed, and nothing was written."""
+        """Commit the staged changes. Return False, having written nothing, if a row that was read has changed."""
         if not self._writes:
             self._is_fresh = False
             return list(map(_seq, self._fetch(list(self._reads)))) == list(self._reads.values())

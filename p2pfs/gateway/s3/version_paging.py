@@ -1,4 +1,4 @@
-"""Pages of listings where one key may have several things, versions or uploads, and more of them than a page holds."""
+"""Paginates listings of versions and multipart uploads, where one key can have more entries than fit on a page."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from p2pfs.gateway.s3.rows import Object
 
 
 class KeyEntries(NamedTuple):
-    """What there is of one key, in order; of very many as many as a page could show, and one more."""
+    """The versions or uploads of one key, in order. A long list is cut to one more than a page can hold."""
 
     key: str
     items: list[Object]
@@ -17,19 +17,19 @@ class KeyEntries(NamedTuple):
 
 
 class Last(NamedTuple):
-    """What stands last on a page that has others behind it."""
+    """The last entry of a truncated page."""
 
     key: str
     id: int
-    """0: it is a common prefix."""
+    """The version's or upload's ID, or 0 for a common prefix."""
 
 
 def cut(
     rest: KeyEntries, found: Page[KeyEntries], most: int
 ) -> tuple[list[tuple[Object, bool]], list[str], Last | None]:
-    """Things, each with whether it is its key's latest, and common prefixes: so many together.
+    """Return a page of at most `most` entries: items with their IsLatest flag, common prefixes, and the next marker.
 
-    `rest` is what is left of the key that the page before ended with.
+    `rest` holds the remaining items of the key at which the previous page ended.
     """
     shown: list[tuple[Object, bool]] = []
     prefixes: list[str] = []

@@ -1,4 +1,4 @@
-"""The XML documents of S3: how answers are written, and how the bodies of requests are read."""
+"""Serializes the XML of S3 responses and parses the XML of request bodies."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from p2pfs.gateway.s3.error_codes import S3Error
 
 NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 MAX_BYTES = 4 * 1024 * 1024
-"""Of a document that is read: 10,000 parts with a checksum each, or 1000 keys with each character escaped."""
+"""The size limit of a request document. It fits 10,000 parts with checksums, or 1000 fully escaped keys."""
 MAX_DEPTH = 12
 MAX_DELETED = 1000
 MAX_PARTS = 10_000
@@ -24,36 +24,36 @@ MAX_BUCKET_TAGS = 50
 _NUMBER = re.compile("[0-9]{1,18}")
 _CHECKSUMS = {row.element: name for name, row in ALGORITHMS.items()}
 
-# --- out -----------------------------------------------------------------------------------------------------------
+# --- serialization -------------------------------------------------------------------------------------------------
 
 class RawXml(str):
-    """A whole element as it is to be: its maker has used `text` on what users may have written."""
+    """A complete element that is written verbatim. Its creator must escape user input with `text`."""
 
 
 Content = str | int | bool | Iterable[tuple[str, "Content | None"]]
-"""Text, or the elements within: pairs of name and content, left out where that is None."""
+"""Text, or child elements as (name, content) pairs. A pair whose content is None is omitted."""
 _PLAIN = re.compile("[\x20-%'-;=?-~]*")
-"""Nothing in it has to be written in another way."""
+"""Matches text that needs no escaping."""
 _NO_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
 def document(name: str, content: Content = (), namespace: str = NAMESPACE) -> bytes:
-    """A whole document: `document("Tagging", [("TagSet", [("Tag", [("Key", "a"), ("Value", "b")])])])`."""
+    """Serialize a document, such as `document("Tagging", [("TagSet", [("Tag", [("Key", "a"), ("Value", "b")])])])`."""
     pieces = ['<?xml version="1.0" encoding="UTF-8"?>\n']
     _write(f'{name} xmlns="{namespace}"' if namespace else name, content, pieces)
     return "".join(pieces).encode()
 
 
 def refusal(error: S3Error, resource: str, request_id: str) -> bytes:
-    """What an error is answered with. It has no namespace, as S3's has none."""
+    """Serialize an Error document. As in Amazon S3, it has no namespace."""
     fields = [("Code", error.code), ("Message", error.message), *error.fields.items()]
     return document("Error", [*fields, ("Resource", resource), ("RequestId", request_id)], namespace="")
 
 
 def namer(encoding_type: str) -> Callable[[str], str]:
-    """How a listing writes keys, prefixes, delimiters and markers: `encoding-type=url` holds any character.
+    """Return the encoder for a listing's keys, prefixes, delimiters and markers.
 
-    Raises S3Error InvalidArgument for another type.
+    `encoding-type=url` can represent any character. Raises S3Error InvalidArgument for an unknown type.
     """
     if encoding_type == "url":
         return quote
@@ -64,7 +64,7 @@ def namer(encoding_type: str) -> Callable[[str], str]:
 
 
 def _write(tag: str, content: Content, pieces: list[str]) -> None:
-    """A tag may have attributes."""
+    """Append an element to `pieces`. `tag` may include attributes."""
     pieces.append(f"<{tag}>")
     if isinstance(content, bool):
         pieces.append("true" if content else "false")
@@ -82,16 +82,16 @@ def _write(tag: str, content: Content, pieces: list[str]) -> None:
 
 
 def text(content: str) -> str:
-    """XML 1.0 has no way at all to write most control characters: a listing with one must still be readable."""
+    """Escape text. Characters that XML 1.0 cannot represent become U+FFFD, so that a listing stays parseable."""
     if _PLAIN.fullmatch(content):
         return content
     return escape(_NO_XML.sub("\ufffd", content), {"\r": "&#13;"})
 
 
-# --- in ------------------------------------------------------------------------------------------------------------
+# --- parsing -------------------------------------------------------------------------------------------------------
 
 class ObjectIdentifier(NamedTuple):
-    """An object to delete, and on what conditions."""
+    """An object to delete, with its preconditions."""
 
     key: str
     version_id: str = ""
@@ -101,25 +101,25 @@ class ObjectIdentifier(NamedTuple):
 
 
 class Deletion(NamedTuple):
-    """Of DeleteObjects."""
+    """A parsed DeleteObjects request."""
 
     objects: list[ObjectIdentifier]
     is_quiet: bool
-    """Only failures are wanted in the answer."""
+    """Whether the response should list only failures."""
 
 
 class ChosenPart(NamedTuple):
-    """A part that an upload is completed with."""
+    """A part listed in a CompleteMultipartUpload request."""
 
     number: int
     etag: str
-    """Without quotes."""
+    """The ETag without quotes."""
     checksums: dict[str, str]
-    """By the algorithm's name, in base64."""
+    """The base64 checksums by algorithm name."""
 
 
 def read_delete(body: bytes) -> Deletion:
-    """The objects of `POST ?delete`. All readers raise S3Error MalformedXML."""
+    """Parse the body of DeleteObjects. Like all the parsers here, it raises S3Error MalformedXML."""
     root = read(body, "Delete", "Quiet Object* Object/Key Object/VersionId Object/ETag Object/Size "
                                 "Object/LastModifiedTime")
     objects = [_doomed(item) for item in root.findall("Object")]
@@ -136,7 +136,7 @@ def _doomed(item: Element) -> ObjectIdentifier:
 
 
 def read_complete(body: bytes) -> list[ChosenPart]:
-    """The parts of CompleteMultipartUpload. Raises S3Error InvalidPartOrder, too."""
+    """Parse the body of CompleteMultipartUpload. Also raises S3Error InvalidPartOrder."""
     elements = " ".join(f"Part/{name}" for name in ("PartNumber", "ETag", *_CHECKSUMS))
     parts = [_part(item) for item in read(body, "CompleteMultipartUpload", f"Part* {elements}")]
     if not 0 < len(parts) <= MAX_PARTS:
@@ -152,13 +152,14 @@ def _part(item: Element) -> ChosenPart:
 
 
 def read_bucket_configuration(body: bytes) -> dict[str, str]:
-    """The tags of CreateBucketConfiguration. Any LocationConstraint is accepted: a cluster is one region."""
+    """Return the tags of a CreateBucketConfiguration. Any LocationConstraint is accepted, as a cluster is one region.
+    """
     root = read(body, "CreateBucketConfiguration", "LocationConstraint Tags Tags/Tag* Tags/Tag/Key Tags/Tag/Value")
     return _tags(root.iterfind("Tags/Tag"), MAX_BUCKET_TAGS)
 
 
 def read_versioning(body: bytes) -> str:
-    """The status of VersioningConfiguration: Enabled or Suspended."""
+    """Return the status in a VersioningConfiguration: Enabled or Suspended."""
     root = read(body, "VersioningConfiguration", "Status MfaDelete MFADelete")
     if {value_at(root, "MfaDelete"), value_at(root, "MFADelete")} - {"", "Disabled"}:
         raise S3Error("NotImplemented", "MFA delete is not implemented; nothing was changed")
@@ -169,7 +170,7 @@ def read_versioning(body: bytes) -> str:
 
 
 def read_tagging(body: bytes, most: int = 10) -> dict[str, str]:
-    """The tags of Tagging; an object has up to 10, a bucket 50. Raises S3Error InvalidTag, too."""
+    """Parse a Tagging document. An object may have 10 tags and a bucket 50. Also raises S3Error InvalidTag."""
     root = read(body, "Tagging", "TagSet TagSet/Tag* TagSet/Tag/Key TagSet/Tag/Value")
     return _tags(root.iterfind("TagSet/Tag"), most)
 
@@ -179,7 +180,7 @@ def _tags(elements: Iterable[Element], most: int) -> dict[str, str]:
 
 
 def check_tags(pairs: list[tuple[str, str]], most: int) -> dict[str, str]:
-    """Tags by their keys. Raises S3Error InvalidTag."""
+    """Validate tags and return them as a dict. Raises S3Error InvalidTag."""
     tags = dict(pairs)
     if len(tags) < len(pairs) or len(tags) > most:
         raise S3Error("InvalidTag", f"There are up to {most} tags, each with a key of its own")
@@ -191,17 +192,17 @@ def check_tags(pairs: list[tuple[str, str]], most: int) -> dict[str, str]:
 
 
 def unquoted(etag: str) -> str:
-    """An ETag without the quotes that it has or has not."""
+    """Strip the quotes from an ETag, if it has any."""
     return etag.strip().removeprefix('"').removesuffix('"')
 
 
 def value_at(item: Element, path: str) -> str:
-    """The text of an element within, without spaces around it; empty: there is none."""
+    """Return the stripped text of the element at `path`, or an empty string if it is absent."""
     return item.findtext(path, "").strip()
 
 
 def number_at(item: Element, path: str) -> int:
-    """A whole number. Raises S3Error MalformedXML."""
+    """Return the element at `path` as a non-negative integer. Raises S3Error MalformedXML."""
     text = value_at(item, path)
     if not _NUMBER.fullmatch(text):
         raise S3Error("MalformedXML", f"{path} must be a whole number")
@@ -209,7 +210,7 @@ def number_at(item: Element, path: str) -> int:
 
 
 def flag_at(item: Element, path: str) -> bool:
-    """A boolean; False if the element is absent. Raises S3Error MalformedXML."""
+    """Return the element at `path` as a boolean, or False if it is absent. Raises S3Error MalformedXML."""
     text = value_at(item, path).lower()
     if text not in ("", "true", "false", "1", "0"):
         raise S3Error("MalformedXML", f"{path} must be true or false")
@@ -217,10 +218,10 @@ def flag_at(item: Element, path: str) -> bool:
 
 
 def read(body: bytes, name: str, elements: str | None = None) -> Element:
-    """The root of a document, which must have this name; namespaces and attributes are left out.
+    """Parse a document and return its root element, which must be `name`. Namespaces and attributes are dropped.
 
-    `elements` lists the paths of all elements that the caller reads, with `*` after those that may be repeated.
-    Raises S3Error MalformedXML, and NotImplemented for any other element.
+    `elements` lists the paths of all elements that the caller reads, with `*` after those that may repeat. Raises
+    S3Error MalformedXML, or NotImplemented for an element that is not listed.
     """
     if len(body) > MAX_BYTES:
         raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")

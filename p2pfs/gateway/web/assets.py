@@ -1,4 +1,4 @@
-"""The dashboard's files: read once, sent compressed, and asked for again only to hear that they are as they were."""
+"""Serves the dashboard's static files. They are read once, sent gzip-compressed, and revalidated by ETag."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ KINDS = {
 }
 POLICY = "; ".join((
     "default-src 'self'", "object-src 'none'", "base-uri 'none'", "form-action 'self'", "frame-ancestors 'none'",
-    # Names of files are text: a browser that knows this refuses to read any text as HTML.
+    # File names are untrusted text. With Trusted Types, the browser refuses to parse any string as HTML.
     "require-trusted-types-for 'script'", "trusted-types 'none'",
 ))
 SMALL_BYTES = 1024
-"""What is smaller gains nothing by gzip."""
+"""Smaller bodies gain nothing from gzip."""
 
 
 class Asset(NamedTuple):
-    """A file as it is sent."""
+    """A static file, in plain and in compressed form."""
 
     body: bytes
     packed: bytes
@@ -38,7 +38,7 @@ class Asset(NamedTuple):
 
 
 def make(body: bytes, kind: str) -> Asset:
-    """An asset of these bytes."""
+    """Compress a body and compute its ETag."""
     return Asset(body, gzip.compress(body, 9, mtime=0), hashlib.sha256(body).hexdigest()[:20], kind)
 
 
@@ -50,14 +50,14 @@ def _files() -> dict[str, Asset]:
 
 @functools.cache
 def _page(name: str, rights: Right) -> Asset:
-    """A page that knows what its visitor may: what he may not, it does not offer."""
+    """Return an HTML page with the caller's rights filled in, so that it offers only permitted actions."""
     words = [str(right.name).lower() for right in (Right.READ, Right.STORE, Right.ADMINISTER) if right in rights]
     file = _files()[name]
     return make(file.body.replace(b"{{may}}", " ".join(words).encode()), file.kind)
 
 
 def answer(visit: RequestContext) -> Response:
-    """GET /pages/NAME: nothing in them is secret."""
+    """Handle GET /pages/NAME. These files hold no secrets, so no token is needed."""
     asset = _files().get(visit.words[1]) if len(visit.words) == 2 else None
     if asset is None or asset.kind == KINDS[".html"]:
         raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}")
@@ -65,7 +65,7 @@ def answer(visit: RequestContext) -> Response:
 
 
 def home(visit: RequestContext) -> Response:
-    """GET /: the dashboard, or for who may not see it how to get in. Last of all rooms: any other path is nothing."""
+    """Handle GET / with the dashboard, or login instructions. As the catch-all route, it gives other paths a 404."""
     if visit.words != [""]:
         raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}")
     if Right.READ not in visit.rights:
@@ -74,7 +74,7 @@ def home(visit: RequestContext) -> Response:
 
 
 def send(request: Request, asset: Asset, status: int = 200) -> Response:
-    """An asset as the browser can take it."""
+    """Build the response for an asset, honoring Accept-Encoding and conditional headers."""
     packs = len(asset.body) >= SMALL_BYTES and "gzip" in request.headers.get("Accept-Encoding", "")
     response = Response(asset.packed if packs else asset.body, status, content_type=asset.kind)
     response.headers.update({

@@ -1,4 +1,4 @@
-"""What the dashboard asks and no program would: below /dashboard/."""
+"""The endpoints under /dashboard/, which only the dashboard uses and which are not part of the API."""
 
 from __future__ import annotations
 
@@ -27,20 +27,20 @@ from p2pfs.gateway.common.tar_upload import store_folder
 from p2pfs.gateway.web.assets import SMALL_BYTES
 
 MAX_PINS = 20_000
-"""The newest ones: these are searched, and sorted."""
+"""Only this many of the newest pins are searched and sorted."""
 MAX_OBJECTS = 5_000
-"""Of all buckets together, by their names."""
+"""Only this many objects are included, across all buckets and in name order."""
 PAGE = 25
 ROWS_AT_ONCE = 200
 FRESH_S = 2.0
-"""So long a list of pins is good for all who search."""
+"""How long all searches share the cached pin list."""
 ORDERS: dict[str, Callable[[PinRow], Any]] = {
     "date": lambda pin: -pin.created, "name": lambda pin: pin.name.casefold(), "size": lambda pin: -pin.size,
 }
 
 
 class PinList:
-    """The pins and objects that are searched."""
+    """A cached list of the pins and objects that the dashboard searches."""
 
     def __init__(self) -> None:
         self._pins: list[PinRow] = []
@@ -48,7 +48,7 @@ class PinList:
         self._until = 0.0
 
     def look(self, node: NodeClient) -> tuple[list[PinRow], Counter[str]]:
-        """The newest pin of each name and those without one, newest first; and how many there are of each name."""
+        """Return the newest pin of each name and all unnamed pins, newest first, and the version count of each name."""
         if time.monotonic() >= self._until:
             rows = node.pins()
             pins = list(itertools.islice(rows, MAX_PINS))
@@ -63,12 +63,12 @@ class PinList:
         return self._pins, self._versions
 
     def forget(self) -> None:
-        """There are others now."""
+        """Invalidate the cached list."""
         self._until = 0.0
 
 
 def objects(node: NodeClient) -> Iterator[PinRow]:
-    """What is in buckets, as if it were pinned; as far as this node has heard, where nobody knows what is newest."""
+    """Yield the objects of all buckets as pins. Without a Raft leader, this node's replica is used even if stale."""
     with contextlib.suppress(errors.Unreachable):
         node.rows()
     for bucket in _ledger(node, RowKey(BUCKET)):
@@ -91,7 +91,7 @@ PINS = PinList()
 
 
 def pins(visit: RequestContext) -> Response:
-    """GET pins?search=&order=&skip=: some of those whose name or CID has all the words."""
+    """Handle GET pins?search=&order=&skip= with a page of the pins whose name or CID contains every search word."""
     query = visit.request.args
     words = query.get("search", "")[:200].casefold().split()
     skip, order = query.get("skip", "0"), ORDERS.get(query.get("order", "date"))
@@ -112,7 +112,7 @@ def pins(visit: RequestContext) -> Response:
 
 
 def explain(visit: RequestContext) -> Response:
-    """GET explain?ref=: what the placements of all blocks add up to, and who holds how many of them."""
+    """Handle GET explain?ref= with the placement summary and the number of blocks that each node holds."""
     rows = visit.node.explain(_ref(visit))
     holders: Counter[str] = Counter()
     for row in rows:
@@ -121,7 +121,7 @@ def explain(visit: RequestContext) -> Response:
 
 
 def download(visit: RequestContext) -> Response:
-    """GET download?ref=&name=: on to where the file is, or the tar of a directory."""
+    """Handle GET download?ref=&name= by redirecting to the file, or to a tar of the directory."""
     found = visit.node.resolve(_ref(visit))
     name = quote(visit.request.args.get("name", "").rpartition("/")[2] or str(found.cid), safe="")
     more = f"&format=tar&filename={name}.tar" if found.type == "directory" else f"&filename={name}"
@@ -129,7 +129,7 @@ def download(visit: RequestContext) -> Response:
 
 
 def folder(visit: RequestContext) -> Response:
-    """POST folder?name=: the tar in the body as a directory, with one pin."""
+    """Handle POST folder?name= by storing the tar in the body as a directory with one pin."""
     visit.need(Right.STORE)
     role = next(role for role in reversed(ROLES) if ROLES[role] in visit.rights)
     stored = store_folder(visit.request, visit.node, visit.request.args.get("name", ""), role)
@@ -142,7 +142,7 @@ ROUTES: dict[tuple[str, str], Callable[[RequestContext], Response]] = {
 
 
 def answer(visit: RequestContext) -> Response:
-    """Whatever of these is asked."""
+    """Dispatch a request under /dashboard/ to its handler."""
     route = ROUTES.get((visit.request.method, "/".join(visit.words[1:])))
     if route is None:
         raise errors.NotFound(f"there is nothing to {visit.request.method} at {visit.request.path[:200]}")

@@ -1,4 +1,4 @@
-"""GET /events: what the dashboard shows, as it changes. However many look, the node is asked once."""
+"""Streams dashboard updates as server-sent events at GET /events. All listeners share one poller of the node."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ log = logging.getLogger(__name__)
 
 MAX_LISTENERS = 256
 HEARTBEAT_S = 15.0
-"""A listener that is gone is noticed when something is sent to it."""
+"""A disconnected listener is detected only when something is sent to it."""
 LASTS_S = 300.0
-"""Then the browser comes again by itself, and shows its token again."""
+"""A stream ends after this long. The browser then reconnects, which checks its token again."""
 PAUSE_S = 1.0
-"""After a round of questions, before the next one."""
+"""The pause between polling rounds."""
 AGAIN_MS = 1000
 BEAT = "beat"
-"""The event that follows every answer of the node. A page that gets none for 4 s marks what it shows as stale."""
+"""The event that follows every response from the node. A page that gets none for 4 s marks its data as stale."""
 LEFT_OUT = {"uptime_s", "buffers_in_use", "memory_bytes"}
-"""Of the status: these change all the time, and are not shown."""
+"""Status fields that change constantly and are not displayed."""
 
 
 def _status(node: NodeClient) -> Any:
@@ -51,11 +51,12 @@ QUESTIONS: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
     ("shards", 3.0, lambda node: node.shards()),
     ("traffic", float(STEP_S), _traffic),
 )
-"""The event, seconds until it is asked again, and how."""
+"""Each event's name, polling interval in seconds, and query function."""
 
 
 class Feed:
-    """The last answer to each question, for any number of listeners. While there are none, nothing is asked."""
+    """Broadcasts the latest result of each query to all listeners. The node is polled only while there is a listener.
+    """
 
     def __init__(self) -> None:
         self._latest: dict[str, tuple[int, bytes]] = {}
@@ -67,7 +68,7 @@ class Feed:
         self._is_over = False
 
     def listen(self, node: NodeClient) -> Iterator[bytes]:
-        """What is known, then what changes. Raises Busy."""
+        """Return a stream of the current state, followed by its changes. Raises Busy."""
         if self._listeners >= MAX_LISTENERS:
             raise errors.Busy(f"{MAX_LISTENERS} dashboards are open at this node; close some")
         return self._listen(node)
@@ -81,7 +82,8 @@ class Feed:
         try:
             yield b"retry: %d\n\n" % AGAIN_MS
             seen, end = 0, time.monotonic() + LASTS_S
-            old_beat = self._latest.get(BEAT, (0, b""))[1]  # It says nothing about now.
+            # an earlier beat does not show that the node is responding now
+            old_beat = self._latest.get(BEAT, (0, b""))[1]
             while not self._is_over and time.monotonic() < end:
                 changed = self._changed
                 news = [text for number, text in sorted(self._latest.values()) if number > seen and text != old_beat]
@@ -93,7 +95,7 @@ class Feed:
         finally:
             self._listeners -= 1
             if not self._listeners:
-                # Another one may come while this ends, and has to get a worker that goes on.
+                # A new listener may arrive while the group is closing, and needs a worker that keeps running.
                 group, self._group = self._group, green.Group("feed")
                 group.close()
 
@@ -124,7 +126,7 @@ class Feed:
             changed.set()
 
     def close(self) -> None:
-        """All listeners come to their end: the process that serves them is to go."""
+        """End all streams, because the process is shutting down."""
         self._is_over = True
         self._changed.set()
 
@@ -133,7 +135,7 @@ FEED = Feed()
 
 
 def answer(visit: RequestContext) -> Response:
-    """The stream."""
+    """Handle GET /events with an event stream."""
     if visit.words != ["events"]:
         raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}")
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}

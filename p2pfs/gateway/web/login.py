@@ -1,4 +1,4 @@
-"""GET /login?token=TOKEN, a form for people who have the token alone, and POST /logout: cookies for browsers."""
+"""Browser login: /login exchanges a token from the URL or a form for a cookie, and POST /logout clears it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from p2pfs.gateway.common.authentication import cookie_name
 from p2pfs.gateway.common.request_context import RequestContext
 
 MAX_FORM_BYTES = 4096
-"""Of a login; a larger one gets 413."""
+"""The size limit of the login form. A larger body gets a 413."""
 PAGE = """\
 <!doctype html><html lang="en"><meta charset="utf-8"><title>p2pfs: log in</title>
 <form method="post" action="/login"><p><label>Token: <input name="token" type="password" autofocus required></label>
@@ -25,7 +25,7 @@ HEADERS = {
 
 
 def login(visit: RequestContext) -> Response:
-    """A cookie for a token, and on to the dashboard, whose address has no token in it. Raises IdentityRefused."""
+    """Set the token as a cookie and redirect to the dashboard, dropping it from the URL. Raises IdentityRefused."""
     request = visit.request
     if visit.words != ["login"]:
         raise errors.NotFound(f"there is nothing at {request.path}")
@@ -35,13 +35,13 @@ def login(visit: RequestContext) -> Response:
     else:
         token = request.args.get("token", "")
     if not token:
-        # By no-referrer, which other pages have, a form would name no origin.
+        # Under the default no-referrer policy, the form would be posted without its origin.
         headers = {**HEADERS, "Referrer-Policy": "same-origin"}
         return Response(PAGE, 200, headers, content_type="text/html; charset=utf-8")
     admitted = visit.node.admit(token)
     response = Response("logged in\n", 303, {**HEADERS, "Location": "/"}, content_type="text/plain")
     if request.headers.get("Sec-Fetch-Site") == "cross-site":
-        # From a link in a mail: after a redirect the cookie would not be sent yet, after a page of ours it is.
+        # After a cross-site link, as in an email, the SameSite cookie is not sent on a redirect, but is on a refresh.
         response = Response("logged in\n", 200, {**HEADERS, "Refresh": "0; url=/"}, content_type="text/plain")
     response.set_cookie(
         cookie_name(request), token, max_age=max(1, int(admitted.expires - time.time())), httponly=True,
@@ -51,7 +51,7 @@ def login(visit: RequestContext) -> Response:
 
 
 def logout(visit: RequestContext) -> Response:
-    """The browser forgets its token; the token stays good where else it is. POST only: links log nobody out."""
+    """Clear the cookie without revoking the token. Only POST is accepted, so that a link cannot log anyone out."""
     request = visit.request
     if visit.words != ["logout"]:
         raise errors.NotFound(f"there is nothing at {request.path}")

@@ -1,4 +1,4 @@
-"""What monitoring asks, without a token: /healthz, /readyz, /metrics."""
+"""The monitoring endpoints /healthz, /readyz and /metrics, which need no token."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 
 def healthz(visit: RequestContext) -> Response:
-    """The door is there; whether the node behind it is, /readyz says."""
+    """Liveness probe: report that the gateway is up. Use /readyz to check the node behind it."""
     return Response("ok\n", content_type="text/plain")
 
 
 def readyz(visit: RequestContext) -> Response:
-    """The node answers. Raises Unreachable."""
+    """Readiness probe: check that the node responds. Raises Unreachable."""
     visit.node.metrics()
     return Response("ok\n", content_type="text/plain")
 
 
 def metrics(visit: RequestContext) -> Response:
-    """The node's metrics, then the door's."""
+    """Serve the node's Prometheus metrics, followed by the gateway's."""
     return Response(visit.node.metrics().encode() + http_metrics.render(), content_type=PROMETHEUS)

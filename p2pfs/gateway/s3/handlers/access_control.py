@@ -1,4 +1,4 @@
-"""What opens a bucket or an object to others than its keys, and what closes it: read and written by who may."""
+"""Handlers for ACLs, bucket policies, public access blocks and ownership controls."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from p2pfs.gateway.s3.xml_documents import flag_at, read, value_at
 
 OWNERSHIP = "x-amz-object-ownership"
 OWNERSHIPS = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")
-"""The first means that there are no ACLs. For the rest they are alike: all access keys write for one owner."""
+"""BucketOwnerEnforced disables ACLs. Otherwise the values are equivalent, since all access keys share one owner."""
 BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
 
 def acl(asked: S3Request) -> Response:
-    """Get and Put of a bucket's ACL, or an object's."""
+    """Handle GetBucketAcl, PutBucketAcl, GetObjectAcl and PutObjectAcl."""
     bucket = asked.backend.bucket(asked.bucket)
     found = None
     if asked.key:
@@ -38,7 +38,7 @@ def acl(asked: S3Request) -> Response:
 
 
 def policy(asked: S3Request) -> Response:
-    """GetBucketPolicy, PutBucketPolicy, DeleteBucketPolicy."""
+    """Handle GetBucketPolicy, PutBucketPolicy and DeleteBucketPolicy."""
     bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.policy:
@@ -67,13 +67,13 @@ def _read_policy(asked: S3Request) -> str:
 
 
 def policy_status(asked: S3Request) -> Response:
-    """GetBucketPolicyStatus: can others than the keys see something?"""
+    """Handle GetBucketPolicyStatus. A bucket counts as public if it has a non-private ACL or a public policy."""
     bucket = asked.backend.bucket(asked.bucket)
     return answer("PolicyStatus", [("IsPublic", bool(bucket.acl) or policies.is_public(bucket.policy))])
 
 
 def public_access_block(asked: S3Request) -> Response:
-    """GetPublicAccessBlock, PutPublicAccessBlock, DeletePublicAccessBlock."""
+    """Handle GetPublicAccessBlock, PutPublicAccessBlock and DeletePublicAccessBlock."""
     bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.block:
@@ -88,7 +88,7 @@ def public_access_block(asked: S3Request) -> Response:
 
 
 def ownership(asked: S3Request) -> Response:
-    """GetBucketOwnershipControls, PutBucketOwnershipControls, DeleteBucketOwnershipControls."""
+    """Handle GetBucketOwnershipControls, PutBucketOwnershipControls and DeleteBucketOwnershipControls."""
     bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.ownership:
@@ -105,7 +105,7 @@ def ownership(asked: S3Request) -> Response:
 
 
 def read_ownership(text: str) -> str:
-    """The same, if it is one, or empty. Raises S3Error MalformedXML."""
+    """Return `text` if it is empty or a valid ObjectOwnership value. Otherwise raise S3Error MalformedXML."""
     if text and text not in OWNERSHIPS:
         raise S3Error("MalformedXML", f"ObjectOwnership is one of {', '.join(OWNERSHIPS)}")
     return text

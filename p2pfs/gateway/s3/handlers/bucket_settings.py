@@ -1,4 +1,4 @@
-"""What buckets and objects have beside content: tags, versioning, expiry; and answers for clients that only ask."""
+"""Handlers for creating and deleting buckets, versioning and tagging, and stubs for unsupported bucket settings."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from p2pfs.gateway.s3.rows import Bucket
 from p2pfs.gateway.s3.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
 REGION = "p2pfs"
-"""With this name boto3 signs URLs by version 4."""
+"""With this region name, boto3 presigns URLs with Signature Version 4."""
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"
 
 
 def make(asked: S3Request) -> Response:
-    """CreateBucket."""
+    """Handle CreateBucket."""
     tags = _initial_tags(asked)
     check_bucket(asked.bucket)
     if asked.headers.get(NAMESPACE, "global") != "global":
@@ -46,7 +46,7 @@ def make(asked: S3Request) -> Response:
 
 
 def _initial_tags(asked: S3Request) -> dict[str, str]:
-    """A body that is no configuration is usually an object, from a client that names the bucket in the host."""
+    """Read CreateBucket's tags. A malformed body is usually an object that a virtual-hosted-style client sent."""
     try:
         body = asked.document()
         tags = read_bucket_configuration(body) if body.strip() else {}
@@ -61,7 +61,7 @@ def _initial_tags(asked: S3Request) -> dict[str, str]:
 
 
 def _is_repeated(asked: S3Request, wanted: Bucket) -> bool:
-    """In us-east-1 Amazon answers 200 for one's own bucket. So do we, if the bucket has what the request asks for."""
+    """Return whether to respond 200 for an existing bucket, as Amazon does in us-east-1. Its settings must match."""
     if asked.claim is None or asked.claim.region != "us-east-1":
         return False
     found = asked.backend.bucket(asked.bucket)
@@ -72,25 +72,25 @@ def _is_repeated(asked: S3Request, wanted: Bucket) -> bool:
 
 
 def head(asked: S3Request) -> Response:
-    """HeadBucket."""
+    """Handle HeadBucket."""
     asked.backend.bucket(asked.bucket)
     return Response(status=200, headers={"x-amz-bucket-region": REGION})
 
 
 def remove(asked: S3Request) -> Response:
-    """DeleteBucket."""
+    """Handle DeleteBucket."""
     asked.backend.remove(asked.bucket)
     return Response(status=204)
 
 
 def location(asked: S3Request) -> Response:
-    """GetBucketLocation."""
+    """Handle GetBucketLocation."""
     asked.backend.bucket(asked.bucket)
     return answer("LocationConstraint", REGION)
 
 
 def versioning(asked: S3Request) -> Response:
-    """GetBucketVersioning, PutBucketVersioning."""
+    """Handle GetBucketVersioning and PutBucketVersioning."""
     backend = asked.backend
     bucket = backend.bucket(asked.bucket)
     if asked.method == "GET":
@@ -103,7 +103,7 @@ def versioning(asked: S3Request) -> Response:
 
 
 def tagging(asked: S3Request) -> Response:
-    """Tags of a bucket or an object: Get, Put, Delete."""
+    """Handle the Get, Put and Delete operations for bucket tags and object tags."""
     backend = asked.backend
     if not asked.key:
         bucket = backend.bucket(asked.bucket)
@@ -136,11 +136,11 @@ LACKING = {
     "website": "NoSuchWebsiteConfiguration", "replication": "ReplicationConfigurationNotFoundError",
     "encryption": "ServerSideEncryptionConfigurationNotFoundError",
 }
-"""Settings that no bucket has, and what clients expect to hear then."""
+"""Unsupported settings, each with the error code that clients expect when it is not configured."""
 
 
 def lacking(asked: S3Request) -> Response:
-    """Asked for, there is none; to set one is refused, not ignored."""
+    """Handle an unsupported setting: Get finds none, Delete succeeds, and Put is rejected rather than ignored."""
     asked.backend.bucket(asked.bucket)
     name = next(it for it in LACKING if it in asked.query)
     if asked.method == "GET":
@@ -155,11 +155,11 @@ FIXED: dict[str, tuple[str, list[tuple[str, Any]]]] = {
     "notification": ("NotificationConfiguration", []),
     "requestPayment": ("RequestPaymentConfiguration", [("Payer", "BucketOwner")]),
 }
-"""Settings that are the same for each bucket, and what they are."""
+"""Settings that are the same for every bucket, each with its response document."""
 
 
 def fixed(asked: S3Request) -> Response:
-    """Asked for, they are told; to set one otherwise is refused."""
+    """Handle a fixed setting: Get returns its value and Put is rejected."""
     asked.backend.bucket(asked.bucket)
     name = next(it for it in FIXED if it in asked.query)
     if asked.method == "GET":

@@ -1,4 +1,4 @@
-"""Copies: of an object, or of some of it as a part. Content moves only where it becomes other bytes."""
+"""Handles CopyObject and the source of UploadPartCopy. Data is copied only if the stored bytes have to change."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ SOURCE_OWNER = "x-amz-source-expected-bucket-owner"
 
 
 class Source(NamedTuple):
-    """What `x-amz-copy-source` names."""
+    """The object that `x-amz-copy-source` names."""
 
     bucket: str
     key: str
     version_id: str
-    """Empty: the current version."""
+    """Empty for the current version."""
 
 
 def parse_source(text: str) -> Source:
-    """`[/]BUCKET/KEY[?versionId=ID]`, percent-encoded. Raises S3Error InvalidArgument, KeyTooLongError."""
+    """Parse a percent-encoded `[/]BUCKET/KEY[?versionId=ID]`. Raises S3Error InvalidArgument or KeyTooLongError."""
     with contextlib.suppress(UnicodeError):
-        text = text.encode("latin-1").decode()  # a header has bytes as Latin-1
+        text = text.encode("latin-1").decode()  # header bytes arrive as Latin-1
     path, has_query, query = text.partition("?")
     name, _, version_id = query.partition("=")
     try:
@@ -50,7 +50,7 @@ def parse_source(text: str) -> Source:
 
 
 def source(asked: S3Request) -> tuple[Source, Object]:
-    """The object that a copy is made of, if its conditions hold. Raises S3Error."""
+    """Authorize and look up the source of a copy, and check its preconditions. Raises S3Error."""
     named = parse_source(asked.headers[SOURCE])
     if Upload(asked.body, content=asked.payload()).read(1):
         raise S3Error("InvalidRequest", f"A request with {SOURCE} must not have a body")
@@ -66,14 +66,14 @@ def source(asked: S3Request) -> tuple[Source, Object]:
 
 
 def source_headers(found: Object) -> dict[str, str]:
-    """What the response says about the source."""
+    """Return the response header with the source's version ID, if it has one."""
     return {} if found.is_null else {f"{SOURCE}-version-id": found.version_id}
 
 
 def take(
     asked: S3Request, found: Object, span: range, described: Object, key: CustomerKey | None, algorithm: str
 ) -> tuple[Object, dict[str, str]]:
-    """Store some of a source's bytes as new content. Returns `described` with it, and its checksum if one is named."""
+    """Store a range of the source as new content. Return `described` with that content, and the requested checksum."""
     read = reader(asked, found, read_key(asked.headers, sse_c.OF_SOURCE))
     running = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
 
@@ -92,7 +92,7 @@ def take(
 
 
 def checksums_of(asked: S3Request, found: Object, key: CustomerKey | None, names: Iterable[str]) -> dict[str, str]:
-    """Checksums of a whole object or part. Its content is read unless they are stored."""
+    """Return checksums of a whole object or part. The content is read only for those that are not stored."""
     stored = {} if found.sums.get("type") == COMPOSITE else found.sums
     sums = {name: stored.get(name, "") for name in names}
     if missing := [name for name, value in sums.items() if not value]:
@@ -101,11 +101,11 @@ def checksums_of(asked: S3Request, found: Object, key: CustomerKey | None, names
 
 
 def copy(asked: S3Request) -> Response:
-    """CopyObject: a new row for the same content; no byte moves, unless a key of the client's comes or goes."""
+    """Handle CopyObject by writing a new row for the same content. Only an SSE-C source or target copies data."""
     named, found = source(asked)
     headers = asked.headers
     is_described, is_tagged = (_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
-    _directive(headers, "object-annotation", "EXCLUDE")  # both hold: no object has annotations
+    _directive(headers, "object-annotation", "EXCLUDE")  # either value is fine, since no object has annotations
     key, algorithm = read_key(headers), checksums.named_algorithm(headers)
     is_stored_anew = bool(found.seal) or key is not None
     is_changed = is_described or is_stored_anew or algorithm or "x-amz-storage-class" in headers
@@ -132,7 +132,7 @@ def copy(asked: S3Request) -> Response:
 
 
 def _directive(headers: Mapping[str, str], what: str, other: str) -> bool:
-    """Is a directive `other`, and not COPY?"""
+    """Return whether the directive is `other` rather than COPY."""
     name = f"x-amz-{what}-directive"
     directive = headers.get(name, "COPY")
     if directive not in ("COPY", other):

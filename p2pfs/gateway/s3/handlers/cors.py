@@ -1,6 +1,6 @@
-"""CORS: pages of which other sites may use a bucket from a browser. Rules are the bucket's; the first that fits counts.
+"""Handles bucket CORS configuration, preflight requests and CORS response headers. The first matching rule applies.
 
-Whether a request may do what it wants is decided elsewhere: browsers only ask whether a page may see the answer.
+CORS does not authorize requests. It only tells a browser whether a page may read the response.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ METHODS = frozenset(("GET", "PUT", "HEAD", "POST", "DELETE"))
 MAX_RULES = 100
 ORIGIN, METHOD, HEADERS = "origin", "access-control-request-method", "access-control-request-headers"
 LISTS = {"methods": "AllowedMethod", "origins": "AllowedOrigin", "headers": "AllowedHeader", "exposed": "ExposeHeader"}
-"""What a rule has several of, and the elements that tell it."""
+"""The list-valued fields of a rule and their XML elements."""
 _ELEMENTS = "CORSRule* CORSRule/ID CORSRule/MaxAgeSeconds " + " ".join(f"CORSRule/{it}*" for it in LISTS.values())
 Rule = Mapping[str, Any]
 
 
 def configuration(asked: S3Request) -> Response:
-    """GetBucketCors, PutBucketCors, DeleteBucketCors."""
+    """Handle GetBucketCors, PutBucketCors and DeleteBucketCors."""
     bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.cors:
@@ -38,23 +38,23 @@ def configuration(asked: S3Request) -> Response:
 
 
 def preflight(asked: S3Request) -> Response:
-    """What a browser asks before a request that could change something."""
+    """Handle a browser's OPTIONS preflight request."""
     if not asked.headers.get(ORIGIN) or asked.headers.get(METHOD) not in METHODS:
         raise S3Error("BadRequest", f"{ORIGIN} and {METHOD} say what is asked for")
     rule = find(asked.backend.bucket(asked.bucket).cors, asked.headers)
     if rule is None:
         raise S3Error("AccessForbidden", "CORSResponse: the bucket's rules do not allow this")
-    return Response(status=200)  # with the headers that each answer gets
+    return Response(status=200)  # the application adds the CORS headers to every response
 
 
 def headers(asked: S3Request) -> dict[str, str]:
-    """What an answer tells a browser."""
+    """Return the CORS headers for the response to this request."""
     try:
         if ORIGIN not in asked.headers or not asked.bucket:
             return {}
         rule = find(asked.backend.bucket(asked.bucket).cors, {METHOD: asked.method, **asked.headers})
     except errors.P2pfsError:
-        return {}  # the answer has told it
+        return {}  # the response already reports the error
     if rule is None:
         return {}
     is_for_all = "*" in rule["origins"]
@@ -71,7 +71,7 @@ def headers(asked: S3Request) -> dict[str, str]:
 
 
 def find(rules: Iterable[Rule], asked: Mapping[str, str]) -> Rule | None:
-    """The first rule that allows what these headers ask for."""
+    """Return the first rule that allows the origin, method and headers that the request names."""
     wanted = [name.strip() for name in asked.get(HEADERS, "").lower().split(",") if name.strip()]
     return next((
         rule for rule in rules
@@ -81,12 +81,12 @@ def find(rules: Iterable[Rule], asked: Mapping[str, str]) -> Rule | None:
 
 
 def _fits(text: str, patterns: Iterable[str]) -> bool:
-    """A star stands for any characters."""
+    """Return whether the text matches any pattern, where `*` matches any characters."""
     return any(re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), text) for pattern in patterns)
 
 
 def read_rules(body: bytes) -> list[dict[str, Any]]:
-    """Of CORSConfiguration. Raises S3Error MalformedXML, InvalidRequest."""
+    """Parse a CORSConfiguration. Raises S3Error MalformedXML or InvalidRequest."""
     found = list(read(body, "CORSConfiguration", _ELEMENTS))
     if not 0 < len(found) <= MAX_RULES:
         raise S3Error("MalformedXML", f"{len(found)} rules: there are 1 to {MAX_RULES}")

@@ -1,4 +1,4 @@
-"""DeleteObject and DeleteObjects."""
+"""Handlers for DeleteObject and DeleteObjects."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2pfs.gateway.s3.transaction import MAX_PLACES, Transaction
 from p2pfs.gateway.s3.xml_documents import ObjectIdentifier, read_delete
 
 Outcome = Object | S3Error | None
-"""The version that was deleted or the delete marker that was written, if any; or why nothing was done."""
+"""The deleted version or the new delete marker, if any, or the error that prevented the deletion."""
 
 
 class Removal(NamedTuple):
@@ -33,14 +33,14 @@ class Removal(NamedTuple):
     may_bypass: bool = False
 
     def apply(self, backend: Backend, bucket: str) -> Object | None:
-        """Raises S3Error."""
+        """Perform the deletion. Raises S3Error."""
         if self.version_id:
             return backend.delete_version(bucket, self.key, self.version_id, self.wanted, self.may_bypass)
         return backend.delete(bucket, self.key, self.wanted)
 
 
 def delete(asked: S3Request) -> Response:
-    """DeleteObject."""
+    """Handle DeleteObject."""
     names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
     wanted = DeleteConditions(*(asked.headers.get(name, "") for name in names))
     found = _removal(asked, asked.key, named_version(asked.query), wanted).apply(asked.backend, asked.bucket)
@@ -55,7 +55,7 @@ def _removal(asked: S3Request, key: str, version_id: str, wanted: DeleteConditio
 
 
 def delete_many(asked: S3Request) -> Response:
-    """DeleteObjects: each entry is authorized, and succeeds or fails, on its own."""
+    """Handle DeleteObjects. Each entry is authorized separately, and succeeds or fails on its own."""
     access.need_some(asked, Right.STORE)
     deletion = read_delete(asked.document())
     removals: dict[int, Removal] = {}
@@ -63,7 +63,9 @@ def delete_many(asked: S3Request) -> Response:
     for number, it in enumerate(deletion.objects):
         try:
             access.need(asked, Right.STORE, "DeleteObject", asked.bucket, check_key(it.key), it.version_id)
-            removals[number] = _removal(asked, it.key, it.version_id, DeleteConditions(it.etag, it.size, it.last_modified))
+            removals[number] = _removal(
+                asked, it.key, it.version_id, DeleteConditions(it.etag, it.size, it.last_modified)
+            )
         except S3Error as error:
             outcomes[number] = error
     try:
@@ -107,7 +109,7 @@ def remove_all(node: NodeClient, backend: Backend, bucket: str, removals: Sequen
 
 
 def _stage(transaction: Transaction, backend: Backend, bucket: str, removals: Sequence[Removal]) -> list[Outcome]:
-    """The outcomes of the first removals, as many as fit."""
+    """Stage as many of the leading removals as fit in the transaction, and return their outcomes."""
     view, step = backend.within(transaction), MAX_PLACES // 2
     staged: list[Outcome] = []
     for at, removal in enumerate(removals):

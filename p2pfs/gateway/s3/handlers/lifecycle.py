@@ -1,4 +1,5 @@
-"""A bucket's lifecycle: which objects, versions and uploads go by themselves. `node/meta/lifecycle.py` keeps to it."""
+"""Handles a bucket's lifecycle rules, which expire objects, versions and uploads. `node/meta/lifecycle.py` runs them.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +22,7 @@ NUMBERS = {
     "old_kept": "NoncurrentVersionExpiration/NewerNoncurrentVersions",
     "abort_days": "AbortIncompleteMultipartUpload/DaysAfterInitiation",
 }
-"""What a rule may say in whole numbers, and where."""
+"""The integer fields of a rule and their XML paths."""
 DATE, MARKS = "Expiration/Date", "Expiration/ExpiredObjectDeleteMarker"
 PREFIXES = ("Filter/Prefix", "Filter/And/Prefix", "Prefix")
 _ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
@@ -32,7 +33,7 @@ _DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
 
 
 def configuration(asked: S3Request) -> Response:
-    """GetBucketLifecycleConfiguration, Put, Delete."""
+    """Handle GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
     bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.lifecycle:
@@ -44,8 +45,9 @@ def configuration(asked: S3Request) -> Response:
 
 
 def read_rules(body: bytes) -> list[dict[str, Any]]:
-    """Of LifecycleConfiguration. Raises S3Error MalformedXML, InvalidArgument, and NotImplemented for what a rule says
-    that we would not keep to: without its condition it would delete more than is meant.
+    """Parse a LifecycleConfiguration. Raises S3Error MalformedXML, InvalidArgument or NotImplemented.
+
+    Unsupported elements are rejected, because a rule whose filter was ignored would delete more than intended.
     """
     rules = [_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
     names = [rule["id"] for rule in rules if rule["id"]]
@@ -82,7 +84,7 @@ def _rule(item: Element) -> dict[str, Any]:
 
 
 def _midnight(text: str) -> int:
-    """Milliseconds since 1970."""
+    """Parse a date at midnight UTC into Unix milliseconds."""
     try:
         if found := _DATE.fullmatch(text):
             return int(datetime.fromisoformat(found[1]).replace(tzinfo=UTC).timestamp()) * 1000

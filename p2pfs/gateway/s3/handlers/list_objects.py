@@ -1,4 +1,4 @@
-"""Listings: buckets and objects, a page at a time."""
+"""Handlers for ListBuckets, ListObjects and ListObjectsV2."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Fields = Iterable[tuple[str, Any]]
 
 
 def buckets(asked: S3Request) -> Response:
-    """ListBuckets: those that the access key may see."""
+    """Handle ListBuckets, returning only the buckets that the access key may see."""
     wish = wish_buckets(asked.query)
     found, after = [], wish.marker
     is_here = asked.query.get("bucket-region", "") in ("", REGION)
@@ -44,7 +44,7 @@ def buckets(asked: S3Request) -> Response:
 
 
 def objects(asked: S3Request) -> Response:
-    """ListObjects, version 1 and 2."""
+    """Handle ListObjects and ListObjectsV2."""
     backend, query = asked.backend, asked.query
     backend.bucket(asked.bucket)
     is_second = _choice(query, "list-type", "1", "2") == "2"
@@ -69,7 +69,8 @@ def objects(asked: S3Request) -> Response:
 
 
 def _choice(inputs: Mapping[str, str], name: str, *choices: str) -> str:
-    """The value of a parameter or header, in lower case; empty: it is absent. Raises S3Error InvalidArgument."""
+    """Return a parameter or header in lowercase, or "" if absent. Raises S3Error InvalidArgument unless in `choices`.
+    """
     value = inputs.get(name, "").lower()
     if value and value not in map(str.lower, choices):
         raise S3Error("InvalidArgument", f"{name} must be {' or '.join(choices)}",
@@ -78,8 +79,8 @@ def _choice(inputs: Mapping[str, str], name: str, *choices: str) -> str:
 
 
 def head(asked: S3Request, wish: ListRequest, is_truncated: bool) -> list[tuple[str, Any]]:
-    """How each listing of a bucket begins."""
-    _choice(asked.headers, OPTIONAL_ATTRIBUTES, "RestoreStatus")  # which only archived objects have
+    """Return the leading XML elements that object and version listings share."""
+    _choice(asked.headers, OPTIONAL_ATTRIBUTES, "RestoreStatus")  # only archived objects would have one
     encoding = asked.query.get("encoding-type", "")
     name = namer(encoding)
     return [
@@ -89,12 +90,12 @@ def head(asked: S3Request, wish: ListRequest, is_truncated: bool) -> list[tuple[
 
 
 def common_prefixes(prefixes: Sequence[str], name: Any) -> list[tuple[str, Any]]:
-    """How it ends."""
+    """Return the CommonPrefixes elements that end a listing."""
     return [("CommonPrefixes", [("Prefix", name(prefix))]) for prefix in prefixes]
 
 
 def _content(it: Object, key: str, has_owner: bool) -> RawXml:
-    # A page has a thousand of them: made of pairs, they take most of its time.
+    # A page has up to 1000 of these. Building them from name/value pairs would dominate the request's time.
     return RawXml(
         f"<Contents><Key>{text(key)}</Key><LastModified>{iso(it.at)}</LastModified>"
         f'<ETag>"{text(it.etag)}"</ETag><Size>{it.length}</Size>{checksum_fields(it)}'
@@ -103,7 +104,7 @@ def _content(it: Object, key: str, has_owner: bool) -> RawXml:
 
 
 def checksum_fields(it: Object) -> RawXml:
-    """ChecksumAlgorithm and ChecksumType of an object that has a checksum."""
+    """Return the ChecksumAlgorithm and ChecksumType elements if the object has a checksum."""
     return _checksum_fields(it.sums.get("type", FULL_OBJECT), *it.sums)
 
 

@@ -1,4 +1,4 @@
-"""ListMultipartUploads: those that nobody has completed or aborted. A key may have several."""
+"""Handles ListMultipartUploads, which lists uploads that are neither completed nor aborted. A key may have several."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from p2pfs.gateway.s3.xml_documents import namer
 
 
 def listing(asked: S3Request) -> Response:
-    """The uploads after a key, or after one of its uploads."""
+    """List one page of uploads, starting after `key-marker` and `upload-id-marker`."""
     backend, query = asked.backend, asked.query
     backend.bucket(asked.bucket)
     name = namer(query.get("encoding-type", ""))
@@ -46,11 +46,13 @@ def listing(asked: S3Request) -> Response:
 
 
 def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
-    """The keys after one, each with its uploads."""
+    """Yield the keys after `key`, each with its uploads."""
     ask = backend.after(rows.UPLOAD, bucket)
     while found := ask(key, at_once):
         key, is_cut = found[-1].key, len(found) == at_once
         for name, some in groupby(found, lambda it: it.key):
-            yield KeyEntries(name, list(islice(backend.uploads(bucket, name), PAGE + 1) if is_cut and name == key else some))
+            yield KeyEntries(
+                name, list(islice(backend.uploads(bucket, name), PAGE + 1) if is_cut and name == key else some)
+            )
         if not is_cut:
             return

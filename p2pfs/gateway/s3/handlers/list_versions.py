@@ -1,4 +1,4 @@
-"""ListObjectVersions: all that there is of each key, a page at a time."""
+"""Handles ListObjectVersions, which lists all versions and delete markers of each key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from p2pfs.gateway.s3.xml_documents import namer
 
 
 def listing(asked: S3Request) -> Response:
-    """The versions after a key, or after one version of it."""
+    """List one page of versions, starting after `key-marker` and `version-id-marker`."""
     backend, query = asked.backend, asked.query
     backend.bucket(asked.bucket)
     wish = wish_versions(query)
@@ -39,7 +39,7 @@ def listing(asked: S3Request) -> Response:
 
 
 def _rest(backend: Backend, bucket: str, wish: ListRequest, version_id: str) -> KeyEntries:
-    """What is left of the marker's key after one of its versions."""
+    """Return the versions of the marker's key that follow the given version."""
     key = wish.marker
     if not version_id or not key.startswith(wish.prefix) or is_folded(key, wish):
         return KeyEntries(key, [], has_latest=False)
@@ -48,7 +48,7 @@ def _rest(backend: Backend, bucket: str, wish: ListRequest, version_id: str) -> 
 
 
 def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterator[KeyEntries]:
-    """The keys after one, each with what there is: rows of both kinds, side by side."""
+    """Yield the keys after `key`, each with its versions, by merging `object` and `version` rows."""
     newest, older = (backend.after(kind, bucket) for kind in (rows.OBJECT, rows.VERSION))
     while True:
         found = [ask(key, at_once) for ask in (newest, older)]
@@ -58,7 +58,7 @@ def _keys_after(backend: Backend, bucket: str, key: str, at_once: int) -> Iterat
         for it in (*found[0], *(it for it in found[1] if it.key != end)):
             if end is None or it.key <= end:
                 by_key.setdefault(it.key, []).append(it)
-        if end is not None:  # the page of old ones may have ended in the middle of its versions
+        if end is not None:  # the page of `version` rows may have ended partway through this key
             by_key[end] = [*by_key.get(end, []), *islice(backend.versions(bucket, end), PAGE + 1)]
         yield from (KeyEntries(it, by_key[it]) for it in sorted(by_key))
         if end is None:

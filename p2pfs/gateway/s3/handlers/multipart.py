@@ -1,7 +1,7 @@
-"""Uploads in parts, which come in any order, from anywhere, within as much time as it takes.
+"""Handlers for multipart uploads. Parts may arrive in any order, through any gateway and without a time limit.
 
-A part is a row of its own and so kept like anything else. To complete an upload moves no byte: the parts' leaves become
-those of one file.
+Each part has its own ledger row, so it is retained like any other content. Completing an upload copies no data: the
+parts' leaf blocks become the leaves of one file.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ REPEATED = {
     "x-amz-meta-*": "meta", "x-amz-acl": "acl", "x-amz-storage-class": "storage", "x-amz-tagging": "tags",
     lock_documents.MODE: "lock", lock_documents.UNTIL: "lock", lock_documents.HOLD: "lock",
 }
-"""Headers of CreateMultipartUpload that some clients send again with later requests, and the fields that they set."""
+"""CreateMultipartUpload headers that some clients repeat in later requests, and the `Object` fields that they set."""
 
 
 def begin(asked: S3Request) -> Response:
-    """CreateMultipartUpload."""
+    """Handle CreateMultipartUpload."""
     described = describe(asked, asked.headers)
     lock_documents.check_bucket(asked.backend.bucket(asked.bucket), described.lock)
     sums = part_checksums.declared(asked.headers)
@@ -70,7 +70,7 @@ def begin(asked: S3Request) -> Response:
 
 
 def put_part(asked: S3Request) -> Response:
-    """UploadPart, and UploadPartCopy."""
+    """Handle UploadPart and UploadPartCopy."""
     part = Object("", 0, asked.node.stamp_ms(), _part_number(asked))
     place, upload = _find(asked)
     _check_repeated(asked, upload)
@@ -82,7 +82,7 @@ def put_part(asked: S3Request) -> Response:
     part_checksums.check_declared(upload, asked.headers, payload.sent, "InvalidRequest")
     check_length(asked.headers, payload)
     part = keep(asked, payload, part, key)
-    # A client returns what it is told, and need not send its key along unless the upload declared an algorithm.
+    # Clients echo this checksum on completion, when they need not send the SSE-C key unless an algorithm was declared.
     name = declared or (payload.algorithm.name if payload.algorithm and key is None else "")
     sums = {name: encode(payload.digests[name])} if name else {}
     _write_part(asked, place, part_checksums.with_sums(part, sums, key))
@@ -91,7 +91,7 @@ def put_part(asked: S3Request) -> Response:
 
 
 def _check_repeated(asked: S3Request, upload: Object) -> None:
-    """Raises S3Error InvalidRequest for a header in REPEATED that would change the upload."""
+    """Raise S3Error InvalidRequest if a header in REPEATED would change the upload."""
     names = {"x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in asked.headers} & REPEATED.keys()
     if not names:
         return
@@ -106,7 +106,8 @@ def _copy_part(asked: S3Request, place: RowKey, part: Object, key: CustomerKey |
     _, found = source(asked)
     span = _source_range(asked.headers, found.length)
     if len(span) != found.length or "-" in found.etag or found.seal or key is not None:
-        part, sums = take(asked, found, span, part, key, algorithm)  # for its MD5 is new, or its key
+        # the MD5 or the encryption differs from the source's
+        part, sums = take(asked, found, span, part, key, algorithm)
     else:
         part = part.but(
             cid=found.cid, size=found.size, blocks=found.blocks, replicas=found.replicas, etag=found.etag
@@ -131,15 +132,15 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
 
 
 def _write_part(asked: S3Request, upload: RowKey, part: Object) -> None:
-    """In place of one of the same number, if the upload is still there."""
+    """Write the part's row, replacing a part with the same number, provided that the upload still exists."""
     place = RowKey(rows.PART, asked.bucket, upload_id(upload.version), part.id)
     if isinstance(asked.node.change(Change(((place, part.value()),), ((upload, THERE),))), RowKey):
         raise S3Error("NoSuchUpload", UploadId=upload_id(upload.version))
 
 
 def complete(asked: S3Request) -> Response:
-    """CompleteMultipartUpload."""
-    chosen = read_complete(asked.document(without=PREFIX))  # which are the object's
+    """Handle CompleteMultipartUpload."""
+    chosen = read_complete(asked.document(without=PREFIX))  # checksum headers describe the object, not this body
     try:
         place, upload = _find(asked)
     except S3Error:
@@ -169,7 +170,7 @@ def complete(asked: S3Request) -> Response:
 
 
 def _completed(asked: S3Request) -> Object | None:
-    """What the upload became: a client whose answer was lost asks again."""
+    """Return the object that this upload produced, for a client that retries after losing the response."""
     _, (newest,) = asked.backend.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))
     is_it = newest is not None and newest.upload and upload_id(newest.upload) == asked.query["uploadId"]
     return newest if is_it else None
@@ -184,9 +185,9 @@ def _tell_completed(asked: S3Request, written: Object) -> Response:
 
 
 def _optional_key(asked: S3Request, upload: Object) -> CustomerKey | None:
-    """The upload's key, if the request has one. Raises S3Error for another key.
+    """Return the upload's SSE-C key if the request has one. Raises S3Error for a different key.
 
-    botocore encodes the key and adds its MD5 only for some operations. Without the MD5 it counts as absent.
+    botocore encodes the key and adds its MD5 only for some operations, so a key without the MD5 counts as absent.
     """
     if f"{sse_c.NAMES}key-md5" not in asked.headers:
         return None
@@ -196,7 +197,7 @@ def _optional_key(asked: S3Request, upload: Object) -> CustomerKey | None:
 
 
 def _chosen(chosen: list[ChosenPart], there: dict[int, Object]) -> list[Object]:
-    """The parts that the client names. Raises S3Error InvalidPart, EntityTooSmall."""
+    """Return the parts that the client lists. Raises S3Error InvalidPart or EntityTooSmall."""
     found = []
     for it in chosen:
         part = there.get(it.number)
@@ -216,7 +217,7 @@ def _check_size(headers: Mapping[str, str], size: int) -> None:
 
 
 def abort(asked: S3Request) -> Response:
-    """AbortMultipartUpload."""
+    """Handle AbortMultipartUpload."""
     initiated = parse_date(asked.headers.get(INITIATED))
     if initiated is None and INITIATED in asked.headers:
         raise S3Error("InvalidArgument", f"{INITIATED} must be an HTTP date", ArgumentName=INITIATED)
@@ -233,7 +234,7 @@ def abort(asked: S3Request) -> Response:
 
 
 def _clear(asked: S3Request, place: RowKey) -> None:
-    """The upload goes, and then its parts, some at a time: without it they are found by nobody."""
+    """Delete the upload's row, which makes its parts unreachable, and then delete the parts in batches."""
     asked.node.change(Change(((place, None),)))
     after = RowKey(rows.PART, asked.bucket, upload_id(place.version))
     while found := asked.node.rows(after=after, limit=500, until=after.key + "\0", is_old_enough=True)["rows"]:
@@ -244,7 +245,7 @@ def _clear(asked: S3Request, place: RowKey) -> None:
 # --- listings ----------------------------------------------------------------------------------------
 
 def parts(asked: S3Request) -> Response:
-    """ListParts."""
+    """Handle ListParts."""
     place, upload = _find(asked)
     key = _optional_key(asked, upload)
     after = whole(asked.query.get("part-number-marker") or "0", "part-number-marker")
@@ -263,21 +264,21 @@ def parts(asked: S3Request) -> Response:
 
 
 def upload_fields(upload: Object) -> list[tuple[str, str | None]]:
-    """What ListParts and ListMultipartUploads report of how an upload was created."""
+    """Return the upload's creation settings as ListParts and ListMultipartUploads report them."""
     return [
         ("StorageClass", upload.storage_class), ("ChecksumAlgorithm", algorithm_of(upload.sums) or None),
         ("ChecksumType", upload.sums.get("type")),
     ]
 
 
-# --- what is found by the query ------------------------------------------------------------------------
+# --- lookups by query parameter ----------------------------------------------------------------------
 
 def _upload_place(asked: S3Request, number: int) -> RowKey:
     return RowKey(rows.UPLOAD, asked.bucket, asked.key, number)
 
 
 def _find(asked: S3Request) -> tuple[RowKey, Object]:
-    """The upload that a request names. Raises S3Error NoSuchUpload."""
+    """Look up the upload that the request names. Raises S3Error NoSuchUpload."""
     text = asked.query.get("uploadId", "")
     place = _upload_place(asked, upload_number(text))
     _, (found,) = asked.backend.bucket_and(asked.bucket, place)
@@ -296,12 +297,12 @@ def _parts(asked: S3Request, upload: RowKey) -> list[Object]:
 
 
 def upload_id(number: int) -> str:
-    """An upload's id as clients know it."""
+    """Format an upload's number as the UploadId that clients see."""
     return f"{number:014x}"
 
 
 def upload_number(text: str) -> int:
-    """The inverse of `upload_id`; 0, which is before all uploads, for any other text."""
+    """The inverse of `upload_id`. Any other text becomes 0, which sorts before all uploads."""
     return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
 
 
@@ -313,7 +314,7 @@ def _part_number(asked: S3Request) -> int:
 
 
 def whole(text: str, name: str) -> int:
-    """Of a parameter. Raises S3Error InvalidArgument."""
+    """Parse a non-negative integer parameter. Raises S3Error InvalidArgument."""
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
         raise S3Error("InvalidArgument", f"{name} is a whole number", ArgumentName=name, ArgumentValue=text)
     return int(text)

@@ -1,4 +1,4 @@
-"""GetObjectAttributes: what is known of an object, as a document."""
+"""Handles GetObjectAttributes, which returns an object's ETag, checksum, parts, storage class and size as XML."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MAX_PARTS = 1000
 
 
 def attributes(asked: S3Request) -> Response:
-    """Those that the client names."""
+    """Return the attributes that the `x-amz-object-attributes` header selects."""
     found = asked.backend.object(asked.bucket, asked.key, named_version(asked.query))
     require_content(asked, found)
     check_key(found.seal, read_key(asked.headers))

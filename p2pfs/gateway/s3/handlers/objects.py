@@ -1,4 +1,4 @@
-"""PutObject, GetObject and HeadObject."""
+"""Handlers for PutObject, GetObject and HeadObject, and helpers that the other handlers share."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ MAX_OBJECT_TAGS = 10
 MAX_BYTES = 5 * 1024**4
 ENCRYPTION = "x-amz-server-side-encryption"
 ENCRYPTIONS = ("AES256", "aws:kms", "aws:kms:dsse")
-"""Keys of the server's, which there are none of."""
+"""The encryption modes with server-managed keys. None of them is supported."""
 STORAGE_CLASS = "x-amz-storage-class"
 STORAGE_CLASSES = frozenset((
     "STANDARD", "REDUCED_REDUNDANCY", "STANDARD_IA", "ONEZONE_IA", "INTELLIGENT_TIERING", "GLACIER", "GLACIER_IR",
@@ -50,13 +50,13 @@ _BLANK = Object("", 0, 0, 0)
 # --- writing -----------------------------------------------------------------------------------------
 
 def put(asked: S3Request) -> Response:
-    """PutObject."""
+    """Handle PutObject."""
     backend, check = asked.backend, write_check(asked.headers, asked.key)
     described, key = describe(asked, asked.headers), read_key(asked.headers)
     payload = asked.payload("MD5")
     check_length(asked.headers, payload)
     if check is None:
-        backend.seen(asked.bucket)  # before a long body is read in vain
+        backend.seen(asked.bucket)  # fail on a missing bucket before reading a long body
     else:
         check(backend.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))[1][0])
     content = None
@@ -72,7 +72,7 @@ def put(asked: S3Request) -> Response:
 
 
 def keep(asked: S3Request, payload: Payload, described: Object, key: CustomerKey | None) -> Object:
-    """Store a body's content durably, for nobody yet; the same object with what is known of it then."""
+    """Store the body durably, without a pin or a row yet. Return `described` with the content's fields filled in."""
     upload = Upload(asked.body, content=payload)
     if key is not None:
         return sse_c.keep(asked.node, upload.pieces, described, key)
@@ -80,7 +80,7 @@ def keep(asked: S3Request, payload: Payload, described: Object, key: CustomerKey
 
 
 def keep_plain(asked: S3Request, pieces: Pieces, described: Object) -> Object:
-    """The same of any content, without its checksums."""
+    """Like `keep`, for unencrypted content from any source. The ETag and checksums are not set."""
     stored = asked.node.keep(pieces, {"pinned": False, "sha256": False})
     return described.but(
         cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas, seal={}
@@ -88,19 +88,19 @@ def keep_plain(asked: S3Request, pieces: Pieces, described: Object) -> Object:
 
 
 def _checked(kept: Object, payload: Payload) -> Object:
-    """With the checksum that the client chose."""
+    """Return the object with its ETag and the checksum that the client chose."""
     algorithm, digests = payload.algorithm, payload.digests
     sums = {} if algorithm is None else {algorithm.name: encode(digests[algorithm.name])}
     return kept.but(etag=digests["MD5"].hex(), sums=sums)
 
 
 def key_headers(key: CustomerKey | None) -> dict[str, str]:
-    """What an answer tells of the client's key."""
+    """Return the SSE-C response headers, if the request has a key."""
     return {} if key is None else key.headers()
 
 
 def check_length(headers: Mapping[str, str], payload: Payload) -> None:
-    """Raises S3Error for a body that nobody said the length of, or that is too long."""
+    """Raise S3Error if the body is too large, or has neither a declared length nor chunked encoding."""
     if payload.size is None and "transfer-encoding" not in headers:
         raise S3Error("MissingContentLength")
     if (payload.size or 0) > MAX_BYTES:
@@ -108,7 +108,7 @@ def check_length(headers: Mapping[str, str], payload: Payload) -> None:
 
 
 def describe(asked: S3Request, headers: Mapping[str, str]) -> Object:
-    """What a request says of an object, beside its content. Raises S3Error."""
+    """Build an object's metadata from the request headers. Raises S3Error."""
     refuse_encryption(headers)
     acl = acls.of_headers(headers)
     if acl:
@@ -142,7 +142,7 @@ def _tags(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _storage_class(headers: Mapping[str, str]) -> str:
-    """Empty for STANDARD."""
+    """Return the requested storage class, or an empty string for STANDARD."""
     name = headers.get(STORAGE_CLASS, "").upper()
     if name and name not in STORAGE_CLASSES:
         raise S3Error("InvalidStorageClass", StorageClassRequested=headers[STORAGE_CLASS])
@@ -150,7 +150,7 @@ def _storage_class(headers: Mapping[str, str]) -> str:
 
 
 def refuse_encryption(headers: Mapping[str, str]) -> None:
-    """Content that somebody believes to be encrypted must not be kept as it is. Raises S3Error."""
+    """Raise S3Error for SSE-S3 and SSE-KMS, so that data the client believes encrypted is never stored in plaintext."""
     said = {name: value for name, value in headers.items()
             if name.startswith(ENCRYPTION) and not name.startswith(sse_c.NAMES)}
     if not said:
@@ -165,7 +165,7 @@ def refuse_encryption(headers: Mapping[str, str]) -> None:
 # --- reading -----------------------------------------------------------------------------------------
 
 def get(asked: S3Request) -> Response:
-    """GetObject, HeadObject."""
+    """Handle GetObject and HeadObject."""
     query = asked.query
     if ENCRYPTION in asked.headers:
         raise S3Error("InvalidArgument", f"{ENCRYPTION} is for requests that write", ArgumentName=ENCRYPTION)
@@ -201,7 +201,10 @@ def get(asked: S3Request) -> Response:
 
 
 def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
-    """Older versions stored names from forms that no header can have. As at Amazon, those are only counted."""
+    """Return the user metadata headers.
+
+    Older releases stored names from forms that are invalid in a header. As in Amazon S3, those are only counted.
+    """
     headers = {META + name: encode_metadata(value) for name, value in meta.items() if is_name(META + name)}
     if len(headers) < len(meta):
         headers["x-amz-missing-meta"] = str(len(meta) - len(headers))
@@ -216,32 +219,32 @@ def require_content(asked: S3Request, found: Object) -> Object:
 
 
 def reader(asked: S3Request, found: Object, key: CustomerKey | None) -> Read:
-    """What gives an object's bytes as clients know them."""
+    """Return a function that reads ranges of the object, decrypting them if there is an SSE-C key."""
     if key is None:
         return functools.partial(asked.node.read, CID.parse(found.cid))
     return functools.partial(sse_c.read, asked.node, found, key)
 
 
 def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:
-    """The checksum that came with an object, or with a part of it, and of what it is."""
+    """Return the headers for the stored checksum of an object or part, and for its type."""
     headers = {ALGORITHMS[name].header: value for name, value in sums.items() if name in ALGORITHMS}
     return {**headers, "x-amz-checksum-type": sums.get("type", "FULL_OBJECT")} if headers else {}
 
 
 def version_header(found: Object) -> dict[str, str]:
-    """For buckets that keep versions."""
+    """Return the `x-amz-version-id` header, unless this is the null version."""
     return {} if found.is_null else {"x-amz-version-id": found.version_id}
 
 
-# --- answers -----------------------------------------------------------------------------------------
+# --- responses ---------------------------------------------------------------------------------------
 
 def answer(name: str, content: Any, headers: Mapping[str, str] | None = None, status: int = 200) -> Response:
-    """A document."""
+    """Build a response whose body is an XML document with the root element `name`."""
     return Response(document(name, content), status, headers, content_type="application/xml")
 
 
 def iso(at_ms: int) -> str:
-    """A time as documents have it."""
+    """Format Unix milliseconds as an ISO 8601 timestamp for XML, truncated to seconds."""
     return _iso(at_ms // 1000)
 
 

@@ -1,7 +1,7 @@
-"""Checksums of multipart uploads: what an upload declares, what its parts keep, and what completing it verifies.
+"""Handles the checksums of multipart uploads: declared on creation, stored with each part, and verified on completion.
 
-A part gets the checksum of its upload's algorithm when it is written, whether or not the client sends one. Only a
-checksum that nobody announced in time makes CompleteMultipartUpload read the content.
+A part gets a checksum with its upload's algorithm when it is written, whether or not the client sends one.
+CompleteMultipartUpload reads the content only for a checksum that was not declared in advance.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from p2pfs.gateway.s3.sse_c import CustomerKey
 from p2pfs.gateway.s3.xml_documents import ChosenPart
 
 Sums = dict[str, str]
-"""As `Object.sums`."""
+"""Checksums in the format of `Object.sums`."""
 
 
 def declared(headers: Mapping[str, str]) -> Sums:
-    """The `sums` of a new upload. Raises S3Error InvalidRequest."""
+    """Return the `sums` of a new upload. Raises S3Error InvalidRequest."""
     name, kind = named_algorithm(headers), headers.get(TYPE, "").upper()
     if not name:
         if kind:
@@ -33,23 +33,23 @@ def declared(headers: Mapping[str, str]) -> Sums:
 
 
 def check_declared(upload: Object, headers: Mapping[str, str], sent: Collection[str], code: str) -> None:
-    """Raises S3Error `code` if a request names another algorithm or type than its upload was created with."""
+    """Raise S3Error `code` if the request names a different algorithm or type than the upload was created with."""
     name, named, kind = algorithm_of(upload.sums), named_algorithm(headers), headers.get(TYPE, "").upper()
     if kind:
-        _types("CRC32", kind)  # which has all types
+        _types("CRC32", kind)  # validates the type, since CRC32 supports all of them
     if name and (named not in ("", name) or (sent and name not in sent) or kind not in ("", upload.sums["type"])):
         raise S3Error(code, f"The upload was created with a {upload.sums['type']} checksum of the algorithm {name}")
 
 
 def with_sums(part: Object, sums: Sums, key: CustomerKey | None) -> Object:
-    """The part with these checksums of its plain content."""
+    """Return the part with these checksums of its plaintext, encrypted if there is an SSE-C key."""
     if key is None:
         return part.but(sums=sums)
     return part.but(sums={}, seal={**part.seal, "sums": key.mask(part.seal, sums)})
 
 
 def known_sums(part: Object, key: CustomerKey | None) -> Sums:
-    """The inverse of `with_sums`; without its key, an encrypted part has none."""
+    """The inverse of `with_sums`. Without its key, an encrypted part has no checksums."""
     return part.sums if key is None else key.mask(part.seal, part.seal.get("sums", {}))
 
 
@@ -82,7 +82,7 @@ def verify(
 
 
 def verify_again(headers: Mapping[str, str], written: Object) -> None:
-    """For a repeated CompleteMultipartUpload, whose parts are gone. Raises S3Error BadDigest."""
+    """Verify a retried CompleteMultipartUpload against the object, as its parts are gone. Raises S3Error BadDigest."""
     for name, claim in _claims(headers).items():
         if name in written.sums:
             _matching(name, claim, [written.sums])
@@ -93,7 +93,7 @@ def _claims(headers: Mapping[str, str]) -> Sums:
 
 
 def _types(name: str, kind: str) -> tuple[str, ...]:
-    """The types that may be meant, the default first."""
+    """Return the checksum types that the request may mean, the default first."""
     types = ALGORITHMS[name].types
     if kind and kind not in types:
         raise S3Error("InvalidRequest", f"{TYPE} must be {' or '.join(types)}")
@@ -108,7 +108,7 @@ def _matching(name: str, claim: str, candidates: list[Sums]) -> Sums:
 
 
 def _verify_part(asked: S3Request, chosen: ChosenPart, part: Object, needed: set[str], key: CustomerKey | None) -> Sums:
-    """The part's checksums, `needed` among them."""
+    """Verify the client's checksums of a part. Return the part's checksums, including those in `needed`."""
     claims = {name: value for name, value in chosen.checksums.items() if value}
     sums = known_sums(part, key)
     if missing := (needed | claims.keys()) - sums.keys():

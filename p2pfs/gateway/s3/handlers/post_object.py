@@ -1,4 +1,4 @@
-"""PostObject: a browser's form puts an object, as far as a policy in it allows, which somebody with a key has signed.
+"""Handles PostObject: an upload from an HTML form, limited by a POST policy that an access key has signed.
 
 Source: "Browser-based uploads using POST" and "POST policy" in Amazon S3's documentation.
 """
@@ -27,14 +27,14 @@ from p2pfs.gateway.s3.sse_c import read_key
 from p2pfs.gateway.s3.xml_documents import document
 
 FREE = frozenset(("awsaccesskeyid", "file", "policy", "signature", "x-amz-signature"))
-"""Fields that a policy need not name; nor those that begin with `x-ignore-`, and checksums."""
+"""Fields that a policy need not cover. The same goes for checksums and fields that start with `x-ignore-`."""
 CHECKSUM = "x-amz-checksum-"
 SIGNING = FREE - {"file"}
-"""Without any of these nobody signed: then the bucket has to be open to everybody."""
+"""A form with none of these fields is anonymous, so the bucket must allow public writes."""
 
 
 class Limits(NamedTuple):
-    """Bytes that the file may have."""
+    """The allowed size range of the file, in bytes."""
 
     least: int = 0
     most: int = MAX_BYTES
@@ -53,7 +53,7 @@ def read_form(asked: S3Request) -> None:
 
 
 def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
-    """A policy covers only fields. An input in a header or in the query would get the signer's permissions, too."""
+    """Reject inputs in headers or the query. The policy covers only fields, but they would get the signer's rights."""
     covered = {*inputs.from_form(form.fields), *inputs.SIGNATURE, "x-amz-user-agent"}
     if unsigned := [name for name in headers if name.startswith("x-amz-") and name not in covered]:
         raise S3Error("AccessDenied", f"With a signed form, {min(unsigned)} must be a field that its policy names",
@@ -61,7 +61,7 @@ def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
 
 
 def post(asked: S3Request) -> Response:
-    """PostObject, after `read_form`."""
+    """Handle PostObject. `read_form` must have been called first."""
     assert asked.form is not None
     fields, limits = asked.form.fields, Limits()
     if not SIGNING.isdisjoint(fields):
@@ -78,7 +78,7 @@ def post(asked: S3Request) -> Response:
 
 
 class _Limited:
-    """A file, if it is neither shorter nor longer than allowed."""
+    """Reads the form's file and enforces its size limits."""
 
     def __init__(self, form: Form, limits: Limits) -> None:
         self._form = form
@@ -97,7 +97,7 @@ class _Limited:
 
 
 def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> Limits:
-    """Go on only if the policy names each field, and all that it says is true. Raises S3Error."""
+    """Check that the policy covers every field and that its conditions hold. Return the size limits. Raises S3Error."""
     try:
         policy = json.loads(base64.b64decode(text, validate=True))
         expires = datetime.strptime(policy["expiration"].partition(".")[0].rstrip("Z"), "%Y-%m-%dT%H:%M:%S")
@@ -124,7 +124,7 @@ def check_policy(text: str, fields: Mapping[str, str], now: datetime) -> Limits:
 
 
 def _condition(it: Any) -> tuple[str, Any, Any]:
-    """Kind, field and value; or `content-length-range`, least and most. Raises ValueError, TypeError."""
+    """Return (operator, field, value) or ("content-length-range", min, max). Raises ValueError or TypeError."""
     if isinstance(it, dict):
         (name, value), = it.items()
         kind, name = "eq", f"${name}"

@@ -1,4 +1,4 @@
-"""Object lock: the default of a bucket, and how long a version has to stay."""
+"""Handlers for Object Lock: a bucket's default retention, and a version's retention and legal hold."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from p2pfs.gateway.s3.rows import Object
 
 
 def configuration(asked: S3Request) -> Response:
-    """GetObjectLockConfiguration, PutObjectLockConfiguration."""
+    """Handle GetObjectLockConfiguration and PutObjectLockConfiguration."""
     bucket = asked.backend.bucket(asked.bucket)
     if asked.method == "GET":
         if not bucket.lock:
@@ -31,7 +31,7 @@ def configuration(asked: S3Request) -> Response:
 
 
 def retention(asked: S3Request) -> Response:
-    """GetObjectRetention, PutObjectRetention."""
+    """Handle GetObjectRetention and PutObjectRetention."""
     found = _lockable(asked)
     if asked.method == "GET":
         if "mode" not in found.lock:
@@ -53,7 +53,7 @@ def retention(asked: S3Request) -> Response:
 
 
 def legal_hold(asked: S3Request) -> Response:
-    """GetObjectLegalHold, PutObjectLegalHold."""
+    """Handle GetObjectLegalHold and PutObjectLegalHold."""
     found = _lockable(asked)
     if asked.method == "GET":
         return answer("LegalHold", [("Status", "ON" if found.lock.get("hold") else "OFF")])
@@ -65,7 +65,7 @@ def legal_hold(asked: S3Request) -> Response:
 
 
 def _lockable(asked: S3Request) -> Object:
-    """The version that is meant, where versions can be locked. Raises S3Error."""
+    """Return the requested version. Raises S3Error, for example if the bucket does not have Object Lock enabled."""
     lock_documents.check_bucket(asked.backend.bucket(asked.bucket), {"hold": True})
     return require_content(asked, asked.backend.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
 
