@@ -17,7 +17,7 @@ __all__ = ["CID", "Client", "__version__", "errors"]
 
 
 def __getattr__(name: str) -> Any:
-    """Load on demand: a daemon needs no client, and whoever asks for a CID no sockets."""
+    """Import lazily: the daemon does not need the client, and users of CID do not need sockets."""
     import importlib
 
     if name == "__version__":

@@ -1,4 +1,4 @@
-"""Small questions answered together: to a disk or to a peer the second one of a batch costs next to nothing."""
+"""Combines concurrent small requests into batches, since extra items cost a disk or a peer almost nothing."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ A = TypeVar("A")
 
 @dataclass(eq=False)
 class _Question(Generic[Q, A]):
-    """Something that waits for its answer."""
+    """A request that is waiting for its result."""
 
     item: Q
     done: green.Event
@@ -24,21 +24,21 @@ class _Question(Generic[Q, A]):
 
 
 class Batcher(Generic[Q, A]):
-    """Questions that are answered in batches: what waits while others are on their way travels together in the next.
+    """Batches requests: those that arrive while other batches are in flight form the next batch.
 
-    So batches grow with the load, and nobody waits for one to fill. How many wait is up to those who ask: each waits
-    for its answer, and takes its question back when it is ended.
+    Batches therefore grow with the load, and no caller waits for one to fill. The queue is bounded by the number of
+    callers: each blocks until its result arrives, and withdraws its request if it is killed.
     """
 
     def __init__(
         self, group: green.Group, name: str, answer: Callable[[list[Q]], Sequence[A | errors.P2pfsError]],
         most: int, at_once: int = 1, weigh: Callable[[Q], int] = lambda item: 1, worth: int = 1,
     ) -> None:
-        """`answer` gets a batch and gives as many answers, or raises a P2pfsError for all of them.
+        """`answer` takes a batch and returns one result per item, or raises a P2pfsError that fails them all.
 
-        A batch weighs at most `most` (a single heavier question goes alone); `at_once` of them are on their way, and
-        so many questions have to wait that it is `worth` to send another one beside those. With a `worth` over 1, who
-        asks may call `answer` himself: it needs a deadline of its own, and a batch fails when he is ended.
+        A batch weighs at most `most`; a single heavier request is sent alone. Up to `at_once` batches are in flight,
+        and a concurrent batch starts only when `worth` requests are waiting. If `worth` is over 1, `answer` may run in
+        a caller's greenlet: it then needs its own deadline, and killing that caller fails the batch.
         """
         self._group = group
         self._name = name
@@ -50,10 +50,13 @@ class Batcher(Generic[Q, A]):
         self._waiting: collections.deque[_Question[Q, A]] = collections.deque()
         self._running = 0
         self._answered = 0
-        """Batches."""
+        """Number of completed batches."""
 
     def ask(self, item: Q, wait_s: float) -> A:
-        """The answer to one question. Raises what it came to, DeadlinePassed when nothing was answered for `wait_s`."""
+        """Submit a request and return its result or raise its error.
+
+        Raises DeadlinePassed if no batch completes for `wait_s`.
+        """
         question: _Question[Q, A] = _Question(item, green.Event())
         self._waiting.append(question)
         try:
@@ -62,12 +65,12 @@ class Batcher(Generic[Q, A]):
             elif self._is_due(self._running):
                 self._begin()
             answered = -1
-            while not question.done.is_set() and answered != self._answered:  # its turn comes
+            while not question.done.is_set() and answered != self._answered:  # keep waiting while batches complete
                 answered = self._answered
                 question.done.wait(wait_s)
         finally:
             if not question.done.is_set():
-                with contextlib.suppress(ValueError):  # it may be on its way
+                with contextlib.suppress(ValueError):  # it may be in flight
                     self._waiting.remove(question)
         if not question.done.is_set():
             raise errors.DeadlinePassed(f"{self._name}: no answer within {wait_s:g} s")
@@ -76,7 +79,7 @@ class Batcher(Generic[Q, A]):
         return cast(A, question.answer)
 
     def _is_due(self, others: int) -> bool:
-        """Should a batch go, beside so many others?"""
+        """Return whether a batch should start while `others` batches are in flight."""
         return others < self._at_once and len(self._waiting) >= (self._worth if others else 1)
 
     def _begin(self) -> None:
@@ -84,8 +87,11 @@ class Batcher(Generic[Q, A]):
         self._group.spawn(self._name, self._work)
 
     def _carry(self) -> None:
-        """Who fills a batch sends it. A new greenlet would start only when all have asked who can: they would stay one
-        crowd, and who asks and who answers would take turns instead of working at the same time."""
+        """Send a batch from the greenlet that filled it.
+
+        A new greenlet would start only after every runnable caller had queued its request. The callers would stay in
+        lockstep, and they and the responder would take turns instead of working concurrently.
+        """
         self._running += 1
         try:
             self._answer_batch(self._next())
@@ -102,12 +108,12 @@ class Batcher(Generic[Q, A]):
             while self._is_due(self._running - 1):
                 self._answer_batch(self._next())
         except green.GreenletExit:
-            while self._waiting:  # nobody comes any more
+            while self._waiting:  # no worker will serve these
                 batch = self._next()
                 self._settle(batch, [self._interrupted()] * len(batch))
             raise
         finally:
-            self._end()  # a bug that ended this one is that of its batch alone
+            self._end()  # an unexpected exception fails only its own batch
 
     def _next(self) -> list[_Question[Q, A]]:
         batch: list[_Question[Q, A]] = []

@@ -1,7 +1,7 @@
-"""The command `p2pfs-node`: reads the configuration, runs one node, and turns signals into what it does.
+"""The `p2pfs-node` command: reads the configuration, runs one node and handles signals.
 
-`bin/p2pfs-node` has patched the standard library for gevent before this is imported. The interpreter's switch interval
-stays as it is: 0.5 to 20 ms make no difference.
+`bin/p2pfs-node` patches the standard library for gevent before it imports this module. The interpreter's switch
+interval is left unchanged, because values from 0.5 to 20 ms make no difference.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 GRACE_S = 10.0
-"""How long requests in work may go on after SIGTERM."""
+"""How long in-flight requests may continue after SIGTERM."""
 STOP_S = 15.0
-"""How long the rest of the stop may take before the process ends all the same."""
+"""How long the rest of the shutdown may take before the process exits anyway."""
 
 USAGE = """\
 p2pfs-node: run one node of a p2pfs cluster on this machine, in the foreground.
@@ -100,14 +100,14 @@ use, a node that exists already, an invitation that is not good any more); messa
 
 
 MIN_SQLITE = (3, 34)
-"""That of RHEL 9."""
+"""The version in RHEL 9."""
 DESCRIPTORS = 65536
 FOR_FILES = 400
-"""Files, beside connections, that are open at most where few may be: blocks on their way, and what clients gave."""
+"""Descriptors needed besides connections when the limit is low: for blocks in transit and files passed by clients."""
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the command; the result is the exit code."""
+    """Run the command and return its exit code."""
     os.umask(0o077)
     _fill_standard()
     shown = io.StringIO()
@@ -116,7 +116,7 @@ def main(argv: list[str] | None = None) -> int:
             with contextlib.redirect_stdout(shown):
                 arguments = docopt.docopt(USAGE, argv, version=f"p2pfs-node {VERSION}")
         except docopt.DocoptExit as error:
-            # Only the usage: the rest of docopt's message quotes arguments, and one of them may be a secret.
+            # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
             raise errors.UsageError(f"no such use\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
         except SystemExit:  # --help or --version
             _tell(shown.getvalue())
@@ -145,7 +145,7 @@ def _command(arguments: dict[str, Any]) -> int:
             file=sys.stderr,
         )
     elif arguments["--print-config"]:
-        # Nothing given: the defaults, as they are on every machine. That is conf/node.ini.
+        # Without a file or overrides, print the machine-independent defaults. This output is conf/node.ini.
         is_plain = path is None and not overrides
         _tell(to_ini(None if is_plain else load(path, overrides)))
     elif arguments["--check-config"]:
@@ -159,31 +159,31 @@ def _command(arguments: dict[str, Any]) -> int:
 
 
 def _fill_standard() -> None:
-    """Put /dev/null where a standard descriptor is closed (`2>&-`).
+    """Open /dev/null on any standard descriptor that is closed (`2>&-`).
 
-    What is opened next would get its number, and a message that some library writes there would end up in the catalog.
+    Otherwise the next file opened would get that number, and a library's message could be written into the catalog.
     """
     for number in range(3):
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # the lowest number that is free: this one
+            os.open(os.devnull, os.O_RDWR)  # gets the lowest free number, which is this one
     if sys.stderr is None:
         sys.stderr = open(2, "w", closefd=False)  # noqa: SIM115 - for as long as the process lives
 
 
 def _tell(text: str) -> None:
-    """Write to standard output, at once: a secret or a token that got nowhere must not pass for given out."""
+    """Write to standard output and flush, so that failing to deliver a secret or token is reported."""
     if sys.stdout is None:
         raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
-    if isinstance(sys.stdout, io.TextIOWrapper):  # a configuration is UTF-8 everywhere; a path may hold other bytes
+    if isinstance(sys.stdout, io.TextIOWrapper):  # configuration is always UTF-8; paths may contain other bytes
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")
     try:
         print(text, end="", flush=True)
     except OSError as error:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # what is still buffered complains no more
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids a second error from the flush at exit
         if isinstance(error, BrokenPipeError):
-            sys.exit(128 + signal.SIGPIPE)  # whoever read it (`| head`) has seen enough
+            sys.exit(128 + signal.SIGPIPE)  # the reader (`| head`) has exited
         kind = errors.NoSpace if error.errno == errno.ENOSPC else errors.Refused
         raise kind(f"standard output: {(error.strerror or str(error)).lower()}") from None
 
@@ -215,7 +215,7 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
         if not door.url:
             log.error("S3 clients are not served: %s", door.why_closed)
             return
-        with contextlib.suppress(errors.P2pfsError):  # who closed standard output does not want to know
+        with contextlib.suppress(errors.P2pfsError):  # standard output may have been closed on purpose
             _tell(s3.greeting(door.url, key, sys.stdout is not None and sys.stdout.isatty()))
 
     _run(path, overrides, greet)
@@ -229,13 +229,13 @@ def _run(path: str, overrides: list[str], greet: Callable[[Node], None] = lambda
     green.check_patched()
     _check_sqlite()
     _allow_descriptors(config.node.max_connections)
-    from p2pfs.node.node import Node  # here, so that the other modes start quickly and need no patched process
+    from p2pfs.node.node import Node  # imported late: other modes start faster and need no patching
 
     Daemon(Node(config), config, lambda: load(path, overrides), Notifier(), greet).run()
 
 
 def _check_sqlite() -> None:
-    """Before anything is opened: an older one would fail only at some statement, perhaps days later."""
+    """Reject an old SQLite at startup; otherwise some statement would fail, perhaps days later."""
     import sqlite3
 
     if sqlite3.sqlite_version_info < MIN_SQLITE:
@@ -246,7 +246,7 @@ def _check_sqlite() -> None:
 
 
 def _allow_descriptors(connections: int) -> None:
-    """Take what the system lets us have: connections and small blocks on their way in need more than the usual 1024."""
+    """Raise the open file limit: connections and incoming small blocks need more than the usual 1024."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, DESCRIPTORS)), hard))
@@ -257,9 +257,9 @@ def _allow_descriptors(connections: int) -> None:
 
 
 class Daemon:
-    """A node in a process: started, told to the service manager, watched, reloaded and stopped.
+    """Runs a node in this process: startup, systemd notifications, watchdog, reload and shutdown.
 
-    `read_config` gives the configuration as it is now, for SIGHUP; `greet` is called when the node is ready.
+    `read_config` returns the current configuration on SIGHUP. `greet` is called when the node is ready.
     """
 
     def __init__(
@@ -277,10 +277,10 @@ class Daemon:
         self._stopped = green.Event()
 
     def run(self) -> None:
-        """Run the node until a signal stops it. Raises what made it fail."""
-        faulthandler.enable()  # systemd's watchdog ends a node that hangs with SIGABRT: the log says where it was
-        # What is loaded by now stays: to look at it again takes 20 ms, in which nobody is served. Greenlets come later:
-        # a dump (SIGUSR1) finds them as garbage collection does.
+        """Run the node until a signal stops it. If the node fails, raise its error."""
+        faulthandler.enable()  # logs a traceback when systemd's watchdog kills a hung node with SIGABRT
+        # Freeze the objects loaded so far: rescanning them would stall all requests for 20 ms. Greenlets are created
+        # afterwards, because the SIGUSR1 dump finds them through the garbage collector.
         gc.freeze()
         gc.enable()
         self._node.start()
@@ -311,13 +311,13 @@ class Daemon:
             return
 
         def feed() -> float:
-            # From the hub that serves requests, so that a blocked hub is not alive.
+            # This runs on the hub that serves requests, so a blocked hub trips the watchdog.
             self._notifier.alive()
             return interval_s / 3
 
         self._group.loop("watchdog", feed)
 
-    # --- signals: each runs in a greenlet of its own --------------------------------------------------
+    # --- signal handlers: each runs in its own greenlet ---------------------------------------------------
 
     def _ask_to_stop(self) -> None:
         self._stops_asked += 1
@@ -329,7 +329,7 @@ class Daemon:
             log.warning("asked twice: stopping at once")
             self._stop()
         else:
-            # What is on disk is safe at any moment; a stop that hangs is not worth a longer wait.
+            # The data on disk is crash-safe, so there is no reason to wait for a hung shutdown.
             os._exit(1)
 
     def _drain(self) -> None:
@@ -339,7 +339,7 @@ class Daemon:
             self._stop()
 
     def _stop(self) -> None:
-        """Stop the node, whoever asks first; the others wait for it. After STOP_S the process ends all the same."""
+        """Stop the node; later callers wait for the first. After STOP_S the process exits anyway."""
         if self._is_stopping:
             self._stopped.wait(STOP_S)
             return
@@ -354,7 +354,7 @@ class Daemon:
 
     @staticmethod
     def _give_up() -> None:
-        """End the process when the stop hangs: a disk that does not answer would keep it for ever."""
+        """Exit if the shutdown hangs, because an unresponsive disk would block it forever."""
         green.sleep(STOP_S)
         log.error("the stop takes over %g s: the process ends now; what was acknowledged is on disk", STOP_S)
         os._exit(1)

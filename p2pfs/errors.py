@@ -1,20 +1,20 @@
-"""Every error that p2pfs raises on purpose: one class a row, with its wire token and exit code.
+"""The errors that p2pfs raises deliberately, each with its wire token and exit code.
 
-A class fixes four things, so that no other place has to decide them again:
+Each class defines four attributes, so that they are decided in one place:
 
-``token``      the word after ``ERR`` on the wire (docs/PROTOCOL.md)
-``exit_code``  what ``p2pfs-cli`` and ``p2pfs-node`` exit with (docs/USING.md)
-``is_fatal``   the connection that carried it is out of step and must be closed
-``is_retryable``  another node, or the same one later, may answer differently
+- `token`: the word after `ERR` on the wire (docs/PROTOCOL.md).
+- `exit_code`: the exit code of `p2pfs-cli` and `p2pfs-node` (docs/USING.md).
+- `is_fatal`: the connection that carried the error is out of sync and must be closed.
+- `is_retryable`: a retry may succeed on another node, or later on the same one.
 
-The message says what happened, to what, and what to do about it.
+A message says what happened, to what, and what to do about it.
 """
 
 from __future__ import annotations
 
 
 class P2pfsError(Exception):
-    """Base of all; never raised itself."""
+    """Base class of all p2pfs errors; never raised directly."""
 
     token = "INTERNAL"
     exit_code = 1
@@ -23,45 +23,45 @@ class P2pfsError(Exception):
 
 
 class InternalError(P2pfsError):
-    """A bug of ours; the log there has its traceback."""
+    """A bug in p2pfs. The log of the process that hit it has the traceback."""
 
     is_fatal = True
 
 
 class UsageError(P2pfsError):
-    """It makes no sense, whatever the state of the cluster."""
+    """The request is invalid, whatever the state of the cluster."""
 
     token = "USAGE"
     exit_code = 2
 
 
 class ConfigError(UsageError):
-    """A configuration that cannot be used."""
+    """The configuration is invalid."""
 
     token = "CONFIG"
 
 
 class BadCid(UsageError):
-    """No CID, or one of a form that p2pfs does not take."""
+    """The value is not a CID, or is a form of CID that p2pfs does not accept."""
 
     token = "BAD_CID"
 
 
 class Unsupported(UsageError):
-    """It makes sense, and p2pfs has no way to do it."""
+    """The request is valid, but p2pfs does not support it."""
 
     token = "UNSUPPORTED"
 
 
 class NotFound(P2pfsError):
-    """A block, pin, name or path that nobody who was asked has."""
+    """None of the queried nodes has the block, pin, name or path."""
 
     token = "NOT_FOUND"
     exit_code = 3
 
 
 class DeadlinePassed(P2pfsError):
-    """It did not happen in time, and may still happen."""
+    """The operation timed out. It may still take effect."""
 
     token = "DEADLINE"
     exit_code = 4
@@ -70,24 +70,24 @@ class DeadlinePassed(P2pfsError):
 
 
 class Corrupt(P2pfsError):
-    """Bytes that do not have the hash that names them."""
+    """The data does not match its hash."""
 
     token = "CORRUPT"
     exit_code = 5
     is_retryable = True
     is_in_place = False
-    """Set by a disk for a bad copy that it could not move to quarantine: `has` still says that it is here."""
+    """Set by the block store if it could not quarantine the corrupt replica, so `has` still reports it."""
 
 
 class Malformed(P2pfsError):
-    """A block, DAG or CAR that has the right hash and cannot be read."""
+    """A block, DAG or CAR matches its hash but cannot be parsed."""
 
     token = "MALFORMED"
     exit_code = 5
 
 
 class NoSpace(P2pfsError):
-    """max_size, reserve_free or the disk itself leaves no room."""
+    """There is not enough free space, because of max_size, reserve_free or the disk itself."""
 
     token = "NO_SPACE"
     exit_code = 6
@@ -95,14 +95,14 @@ class NoSpace(P2pfsError):
 
 
 class QuotaExceeded(NoSpace):
-    """A bucket may not hold so much."""
+    """The write would exceed a bucket's quota."""
 
     token = "QUOTA"
     is_retryable = False
 
 
 class Unreachable(P2pfsError):
-    """No connection to a node, or one that ended before its answer."""
+    """The connection to a node failed, or closed before the response arrived."""
 
     token = "UNREACHABLE"
     exit_code = 7
@@ -111,19 +111,19 @@ class Unreachable(P2pfsError):
 
 
 class TurnedAway(Unreachable):
-    """A connection was closed without a word: too many came before it, or the node is stopping."""
+    """The node closed the connection without a response, because it has too many or is shutting down."""
 
     token = "TURNED_AWAY"
 
 
 class Unready(Unreachable):
-    """The machine lacks a disk, address or name that the node needs. It may still come."""
+    """A disk, address or name that the node needs is not available. It may become available later."""
 
     token = "UNREADY"
 
 
 class TooFewNodes(P2pfsError):
-    """Fewer nodes took a block or a pin than the wanted durability needs."""
+    """Fewer nodes accepted a block or pin than the required durability needs."""
 
     token = "TOO_FEW_NODES"
     exit_code = 8
@@ -131,27 +131,27 @@ class TooFewNodes(P2pfsError):
 
 
 class Refused(P2pfsError):
-    """Understood, and not done: a limit, an identity, an existing file."""
+    """The request was understood but refused, for example because of a limit, an identity or an existing file."""
 
     token = "REFUSED"
     exit_code = 9
 
 
 class Forbidden(Refused):
-    """The caller lacks a right; the text says which."""
+    """The caller lacks a permission, which the message names."""
 
     token = "FORBIDDEN"
 
 
 class IdentityRefused(Refused):
-    """The other end is not who it should be."""
+    """The peer does not have the expected identity."""
 
     token = "IDENTITY"
     is_fatal = True
 
 
 class Busy(Refused):
-    """All connections or requests that the limit allows are in work."""
+    """The limit of concurrent connections or requests has been reached."""
 
     token = "BUSY"
     is_fatal = True
@@ -159,7 +159,7 @@ class Busy(Refused):
 
 
 class ProtocolError(P2pfsError):
-    """Bytes that the protocol does not allow; there is no way back into step."""
+    """The peer violated the protocol, and the connection cannot be resynchronized."""
 
     token = "BAD_LINE"
     exit_code = 9
@@ -167,25 +167,25 @@ class ProtocolError(P2pfsError):
 
 
 class UnknownVerb(ProtocolError):
-    """The first word of a request is no verb."""
+    """The first word of a request is not a known verb."""
 
     token = "UNKNOWN_VERB"
 
 
 class TooLong(ProtocolError):
-    """A line over the limit."""
+    """A line exceeds the length limit."""
 
     token = "TOO_LONG"
 
 
 class TooBig(ProtocolError):
-    """A body longer than its verb allows."""
+    """A body exceeds the size limit of its verb."""
 
     token = "TOO_BIG"
 
 
 class Interrupted(P2pfsError):
-    """The user pressed Ctrl-C, or the other end went away."""
+    """The user pressed Ctrl-C, or the peer disconnected."""
 
     token = "INTERRUPTED"
     exit_code = 130
@@ -200,10 +200,10 @@ def _all(base: type[P2pfsError]) -> list[type[P2pfsError]]:
 
 
 BY_TOKEN: dict[str, type[P2pfsError]] = {cls.token: cls for cls in _all(P2pfsError)}
-"""Wire token to class: how the client side of a connection raises again what the server side sent."""
+"""Maps wire tokens to classes, so that a client can re-raise the error that the server sent."""
 
 
 def from_wire(token: str, message: str) -> P2pfsError:
-    """The error that an ``ERR token message`` reply stands for; an unknown token is an InternalError."""
+    """Return the error for an ``ERR token message`` response. An unknown token gives an InternalError."""
     cls = BY_TOKEN.get(token)
     return cls(message) if cls else InternalError(f"{token}: {message}")

@@ -1,14 +1,15 @@
-"""The gevent seam: the only module of the package that names gevent (tests/test_layers.py).
+"""Concurrency primitives built on gevent, which the rest of the package uses instead of gevent itself.
 
-Everything else is blocking code in synchronous style; `bin/p2pfs-node` patches the standard library before its
-first import, except threads: `store/` runs in native threads and needs real locks (docs/RUNTIME.md).
+Other modules are plain blocking code (tests/test_layers.py checks their imports). `bin/p2pfs-node` patches the standard
+library before its first import, except for threads: `store/` runs in native threads and needs real locks
+(docs/RUNTIME.md).
 
-Rules that this module keeps for the others:
+This module supports these rules:
 
-- a greenlet has a name, an owner (`Group`) and an end; an exception in one is logged and counted, never swallowed;
-- a long-lived greenlet is started by `Group.loop` or `Group.supervise`, which restart it when it fails;
-- whatever blocks on a disk or a core for long goes to a `NativePool`, in whole blocks (a round trip costs ~26 us);
-- every wait takes a deadline.
+- Every greenlet has a name and an owner (`Group`) that ends it. Exceptions are logged and counted, never swallowed.
+- Long-lived greenlets are started by `Group.loop` or `Group.supervise`, which restart them on failure.
+- Slow disk or CPU work runs in a `NativePool`, a whole block at a time (a round trip costs ~26 us).
+- Every wait has a deadline.
 """
 
 from __future__ import annotations
@@ -50,25 +51,28 @@ wait = gevent.wait
 BACKOFF_S = 1.0
 MAX_BACKOFF_S = 8.0
 FAILING_AFTER = 3
-"""Failures of a worker after which it is reported."""
+"""Number of failures after which a worker is reported as failing."""
 RECOVERY_S = 10.0
-"""It is reported until it has worked for this long, and twice as long as before its last failure. One good step is not
-enough: it may have been an idle one."""
+"""How long a failing worker must run before it counts as recovered.
+
+It must also run twice as long as it did before its last failure. One successful step is not enough, because it may have
+had nothing to do.
+"""
 FORGET_S = 300.0
-"""After working for this long, its earlier failures no longer count."""
+"""After a worker has run for this long, its earlier failures no longer count."""
 
 
 def check_patched() -> None:
-    """Fail at once when the process was not started by `bin/p2pfs-node`: unpatched sockets would block the hub."""
+    """Fail unless the process was patched by `bin/p2pfs-node`: unpatched sockets would block the hub."""
     if not gevent.monkey.is_module_patched("socket"):
         raise errors.InternalError("the standard library is not patched for gevent; start with bin/p2pfs-node")
 
 
 def deadline(seconds: float, what: str) -> contextlib.AbstractContextManager[None]:
-    """A block of code that ends within `seconds`, else DeadlinePassed("what ...").
+    """Return a context manager that raises DeadlinePassed("what ...") if its block runs longer than `seconds`.
 
-    Use it around waits only. What was in the middle of a connection when it fires is out of step: the
-    connection pools (`node/members/connection_pool.py`) discard a connection that any exception passes through.
+    Use it only around waits. A connection that is in use when it fires is out of sync, so the pools
+    (`node/members/connection_pool.py`) discard a connection on any exception.
     """
     return _deadline(seconds, what)
 
@@ -87,7 +91,7 @@ def _deadline(seconds: float, what: str) -> Iterator[None]:
 
 
 class Group:
-    """Greenlets with one owner. `close` ends them all; nothing outlives its group."""
+    """A set of greenlets with one owner. `close` kills them all, so none outlives its group."""
 
     def __init__(self, name: str, on_failure: Callable[[str, BaseException], None] | None = None) -> None:
         self.name = name
@@ -95,7 +99,7 @@ class Group:
         self._on_failure = on_failure
 
     def spawn(self, name: str, fn: Callable[..., Any], *args: Any) -> Greenlet:
-        """Run `fn(*args)` in a greenlet. An exception is logged, counted, and given to the group's `on_failure`."""
+        """Run `fn(*args)` in a greenlet. An exception is logged, counted and passed to the group's `on_failure`."""
         greenlet = gevent.Greenlet(self._run, name, fn, args)
         greenlet.name = f"{self.name}/{name}"
         self._group.start(greenlet)
@@ -114,27 +118,27 @@ class Group:
             return None
 
     def loop(self, name: str, step: Callable[[], float], first_s: float = 0.0) -> Greenlet:
-        """Call `step` for ever; it returns the seconds until its next call.
+        """Call `step` forever; it returns the seconds until its next call.
 
-        A step that raises is logged, counted and called again after a back-off. See `failing_workers`.
+        If it raises, the error is logged and counted, and it is retried after a backoff. See `failing_workers`.
         """
         return self.spawn(name, _Worker(f"{self.name}/{name}").loop, step, first_s)
 
     def supervise(self, name: str, fn: Callable[..., object], *args: Any) -> Greenlet:
-        """Run `fn(*args)`, which has a loop of its own, until it returns. If it raises, it is restarted like a step."""
+        """Run `fn(*args)`, which has its own loop, until it returns. If it raises, restart it as `loop` does."""
         return self.spawn(name, _Worker(f"{self.name}/{name}").supervise, lambda: fn(*args))
 
     def __len__(self) -> int:
         return len(self._group)
 
     def join(self, seconds: float | None = None) -> bool:
-        """Wait until all have ended by themselves; False when some have not within `seconds`."""
+        """Wait for all greenlets to finish. Return False if some are still running after `seconds`."""
         return bool(self._group.join(timeout=seconds))
 
     def close(self) -> None:
-        """End every greenlet of the group and wait until they are gone (a native job of theirs is waited for)."""
-        # Those that were spawned just now start first: one that is ended before its first line never runs its
-        # `finally`, and would keep for ever what was handed to it, a buffer say.
+        """Kill all greenlets and wait until they, and their native jobs, have finished."""
+        # Let newly spawned greenlets start first. One that is killed before its first line never runs its `finally`,
+        # and would leak what it was given, such as a buffer.
         sleep(0)
         self._group.kill()
 
@@ -145,16 +149,16 @@ class FailingWorker(NamedTuple):
     name: str
     """`group/worker`."""
     error: str
-    """The latest."""
+    """The most recent error."""
 
 
 def failing_workers() -> list[FailingWorker]:
-    """The workers of this process that have failed FAILING_AFTER times and have not recovered."""
+    """Return this process's workers that have failed FAILING_AFTER times and have not recovered."""
     return sorted(FailingWorker(it.name, it.error) for it in _workers if it.is_failing)
 
 
 class _Worker:
-    """Restarts one long-lived greenlet, and keeps the record of its failures."""
+    """Restarts one long-lived greenlet and tracks its failures."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -166,7 +170,7 @@ class _Worker:
 
     @property
     def is_failing(self) -> bool:
-        """It has failed too often, and has not recovered."""
+        """Whether the worker has failed too often and has not recovered."""
         recovery_s = min(max(RECOVERY_S, 2 * self._last_worked_s), FORGET_S)
         return self._failures >= FAILING_AFTER and time.monotonic() - self._works_since < recovery_s
 
@@ -224,19 +228,20 @@ _workers: set[_Worker] = set()
 
 
 def end_all(greenlets: Iterable[Greenlet]) -> None:
-    """End these, and wait until they are gone (a native job of theirs is waited for)."""
+    """Kill the greenlets and wait until they, and their native jobs, have finished."""
     gevent.killall([greenlet for greenlet in greenlets if not greenlet.dead])
 
 
 class NativePool:
-    """Native threads for jobs that block on a disk or a core. One job is one whole block. Raises Busy without threads.
+    """A pool of native threads for disk and CPU work, with one whole block per job.
 
-    In place of gevent's own pool, which makes a watcher for each job: that costs 35 us more.
+    It replaces gevent's pool, which creates a watcher for each job and so costs 35 us more. The constructor raises Busy
+    if it cannot start the threads.
     """
 
     def __init__(self, name: str, size: int) -> None:
         self.name = name
-        self._jobs: _queue.SimpleQueue[_Job | None] = _queue.SimpleQueue()  # as many entries as callers, at most
+        self._jobs: _queue.SimpleQueue[_Job | None] = _queue.SimpleQueue()  # at most one entry per caller
         self._ended: collections.deque[_Job] = collections.deque()  # likewise
         self._bell = gevent.get_hub().loop.async_()
         self._bell.start(self._tell)
@@ -251,10 +256,10 @@ class NativePool:
                               "TasksMax)") from None
 
     def run(self, fn: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Run `fn` in a native thread; the calling greenlet waits, the others go on. Raises what `fn` raises.
+        """Run `fn` in a native thread, blocking only the calling greenlet. Raises what `fn` raises.
 
-        When every thread is busy the caller waits for one: that is the back-pressure. A caller that is ended
-        meanwhile ends only after the job: a thread cannot be stopped, and it works on the caller's buffer.
+        If all threads are busy, the caller waits, which provides backpressure. A caller that is killed exits only after
+        the job: a thread cannot be stopped, and it is using the caller's buffer.
         """
         job = _Job(lambda: fn(*args, **kwargs))
         self._jobs.put(job)
@@ -265,15 +270,15 @@ class NativePool:
             job.run()
             self._ended.append(job)
             self._bell.send()
-            del job  # what it returned is its caller's, not this idle thread's
+            del job  # an idle thread must not keep the result alive
 
     def _tell(self) -> None:
-        """On the hub, soon after some jobs have ended."""
+        """Wake the callers of finished jobs. Runs on the hub."""
         while self._ended:
             self._ended.popleft().tell()
 
     def close(self) -> None:
-        """Let the jobs that were given end, and end the threads. Nothing may be run afterwards."""
+        """Finish the submitted jobs and stop the threads. The pool must not be used afterwards."""
         for _ in self._threads:
             self._jobs.put(None)
         while any(thread.is_alive() for thread in self._threads):
@@ -282,7 +287,7 @@ class NativePool:
 
 
 def run_once(name: str, fn: Callable[[], T]) -> T:
-    """Run `fn` in a native thread of its own: for what is rare and may wait for a disk."""
+    """Run `fn` in a new native thread. Use it for rare calls that may block on a disk."""
     pool = NativePool(name, 1)
     try:
         return pool.run(fn)
@@ -303,20 +308,20 @@ class _Job:
         self._error: BaseException | None = None
 
     def run(self) -> None:
-        """In the native thread."""
+        """Make the call. Runs in the native thread."""
         try:
             self._value = self._call()
         except BaseException as error:  # noqa: BLE001  # raised again by `result`
             self._error = error
-        del self._call  # and the caller's buffer with it
+        del self._call  # releases the caller's buffer
 
     def tell(self) -> None:
-        """On the hub, afterwards."""
+        """Wake the caller. Runs on the hub after the call."""
         self._is_over = True
         self._waiter.switch(None)
 
     def result(self) -> Any:
-        """Wait for the end, also when the greenlet is ended before it; then what the call returned or raised."""
+        """Wait for the call to finish, even if the greenlet is killed, then return its value or raise its error."""
         try:
             self._waiter.get()
         except BaseException:
@@ -329,20 +334,20 @@ class _Job:
             try:
                 raise error
             finally:
-                del error  # its traceback would keep this frame, and so itself, until the next garbage collection
+                del error  # breaks the reference cycle between the error's traceback and this frame
         return self._value
 
 
 def race(
     group: Group, name: str, runners: Iterator[Callable[[], T] | None], hedge_s: Callable[[], float], total_s: float
 ) -> T:
-    """The value of the first of `runners` that returns: the next one starts when one failed or is slow.
+    """Run hedged attempts and return the first result. The next runner starts when one fails or is slow.
 
-    `hedge_s()` is how long to wait before the next one is started beside those that run. A None among the runners
-    means that none can start now, but may when one of those that run has ended. Losers are ended.
-    Raises the last P2pfsError when all failed, DeadlinePassed after `total_s` seconds.
+    `hedge_s()` is the delay before another runner starts alongside the running ones. A None in `runners` means that
+    none can start now, but one may after a running one ends. The losers are killed. Raises the last P2pfsError if all
+    fail, and DeadlinePassed after `total_s` seconds.
     """
-    results: gevent.queue.Queue[tuple[bool, Any]] = gevent.queue.Queue()  # as many entries as runners, at most
+    results: gevent.queue.Queue[tuple[bool, Any]] = gevent.queue.Queue()  # at most one entry per runner
     running: list[Greenlet] = []
     failed: BaseException = errors.NotFound(f"{name}: nobody to ask")
     unfinished = 0
@@ -392,10 +397,10 @@ def _attempt(name: str, runner: Callable[[], T], results: gevent.queue.Queue[tup
 
 
 def on_signal(number: int, fn: Callable[[], None]) -> None:
-    """Call `fn` in a greenlet of its own when the signal arrives."""
+    """Call `fn` in a new greenlet when the signal arrives."""
     gevent.hub.signal(number, fn)
 
 
 def dump() -> str:
-    """What every greenlet and native thread is doing, for people (SIGUSR1)."""
+    """Return a readable dump of all greenlets and native threads, for SIGUSR1."""
     return "\n".join(gevent.util.format_run_info())  # type: ignore[func-returns-value, arg-type]  # wrong in the stubs

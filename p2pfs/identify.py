@@ -1,7 +1,7 @@
-"""The CID of a file, directory or stream, without storing anything and without a node.
+"""Computes the CID of a file, directory or stream locally, without a node and without storing anything.
 
-Leaves are hashed in a few native threads, which all read for themselves where they can; the tree above is assembled
-in order. Memory is a few leaves, whatever the size.
+A few native threads hash the leaves, and also read them where possible. The tree is assembled in order. Memory use is a
+few leaves, whatever the input size.
 """
 
 from __future__ import annotations
@@ -29,36 +29,36 @@ from p2pfs.tree import Unread, is_same, open_file, reading, scan
 
 THREADS = min(4, max(2, os.cpu_count() or 2))
 AHEAD = THREADS + 2
-"""Leaves in work at once."""
+"""Maximum number of leaves in flight."""
 SMALL_BYTES = 64 * 1024
-"""A file up to this size is not worth a thread."""
+"""Files up to this size are hashed in the calling thread."""
 
 Progress = Callable[[int], None]
 
 
 class Stream(Protocol):
-    """A binary stream, as `sys.stdin.buffer` is one."""
+    """A binary stream such as `sys.stdin.buffer`."""
 
     def readinto(self, buffer: memoryview, /) -> int | None:
-        """Bytes put into the buffer, 0 at the end."""
+        """Read into the buffer and return the number of bytes, or 0 at the end of the stream."""
 
 
 class Identified(NamedTuple):
-    """What something would be stored as."""
+    """The CID and size that the input would have if it were stored."""
 
     cid: CID
     size: int
-    """Bytes of the file, or of all files in the directory."""
+    """Size in bytes of the file, or of all files in the directory."""
 
 
 def identify(
     source: str | bytes | os.PathLike[str] | Stream, profile: Profile, progress: Progress | None = None,
     choice: FileSelection | None = None,
 ) -> Identified:
-    """The CID of what a path names (a symbolic link named by the user is followed), or of a stream up to its end.
+    """Compute the CID of a path or of the rest of a stream. If the path itself is a symbolic link, it is followed.
 
-    `choice` is made of a directory, and has afterwards what was missed. `progress` is called with the number of bytes
-    that were just hashed. Raises what `tree.scan` raises, and Refused when a file changes meanwhile.
+    `choice` selects the entries of a directory and records what was skipped. `progress` is called with the number of
+    bytes just hashed. Raises what `tree.scan` raises, and Refused if a file changes while it is read.
     """
     with _Identifier(profile, progress) as identifier:
         if isinstance(source, (str, bytes, os.PathLike)):
@@ -87,9 +87,9 @@ class _Identifier:
             self._pool.shutdown()
 
     def path(self, path: str | bytes | os.PathLike[str], choice: FileSelection | None) -> Link:
-        """A file or a whole tree."""
+        """Hash a file or a whole tree."""
         choice = choice or FileSelection()
-        # Entries of the directories that are open; the outermost list gets the root.
+        # The entries of each open directory. The outermost list receives the root.
         folders: list[list[Entry]] = [[]]
         for event in scan(path, choice):
             if event.kind == "enter":
@@ -100,7 +100,7 @@ class _Identifier:
                     link = self._file(event.path, choice)
                 except (Unread, errors.NotFound) as error:
                     if len(folders) == 1:
-                        raise  # the user named it
+                        raise  # the user named this file explicitly
                     choice.miss(event.path, error)
                     continue
             elif event.kind == "symlink":
@@ -127,7 +127,7 @@ class _Identifier:
                 return os.readv(fd, [view])
 
         if not size:
-            # Nothing, or a file whose size the system does not know (in /proc).
+            # The file is empty, or its size is unknown (as in /proc).
             return self.stream(readinto)
         if size <= min(SMALL_BYTES, self._profile.min_leaf_bytes):
             with reading(path):
@@ -156,11 +156,11 @@ class _Identifier:
         return layout.finish()[0]
 
     def stream(self, readinto: Callable[[memoryview], int | None]) -> Link:
-        """A stream up to its end."""
+        """Hash a stream up to its end."""
         layout = BalancedLayout(self._profile)
         cutter = Cutter(self._profile)
-        # Leaves are hashed where they were read. Each window begins at least one, so that those of the window which
-        # comes next in this circle were waited for: there are never more than AHEAD in work.
+        # Leaves are hashed in place in a ring of windows. Each window starts at least one leaf and at most AHEAD leaves
+        # are in flight, so a window's leaves are finished before it is reused.
         windows = itertools.cycle([memoryview(bytearray(2 * cutter.window_bytes)) for _ in range(AHEAD + 1)])
         view, filled, is_end = next(windows), 0, False
         try:
@@ -205,7 +205,7 @@ class _Identifier:
         self._done(length)
 
     def _abandon(self) -> None:
-        """After an error: nothing reads from a descriptor that is about to be closed."""
+        """Cancel or await pending jobs after an error, so that none reads from a closed descriptor."""
         wait([future for _, future in self._waiting if not future.cancel()])
         self._waiting.clear()
 
@@ -215,7 +215,7 @@ class _Identifier:
             self._progress(count)
 
     def _hash_range(self, fd: int, path: bytes, offset: int, length: int) -> Multihash:
-        """In a thread: read a leaf into the thread's own buffer, and hash it."""
+        """Read a leaf into a thread-local buffer and hash it. Runs in a worker thread."""
         if not hasattr(self._buffers, "leaf"):
             self._buffers.leaf = memoryview(bytearray(self._profile.chunk_bytes))
         if is_hole(fd, offset, length):

@@ -1,7 +1,7 @@
-"""INI files as people write and save them: node.ini and client.ini are read here.
+"""Parses the INI files node.ini and client.ini.
 
-What can mean one thing only is understood. What would be taken literally and is surely a slip, a path with a comment
-behind it say, is refused with the right form.
+Unambiguous variations are accepted. Obvious mistakes that would otherwise be taken literally, such as a comment after a
+path, are rejected with a message that shows the correct form.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from p2pfs import errors
 
 T = TypeVar("T")
 Known = Mapping[str, Collection[str]]
-"""The keys that there are, by section. `cluster NAME` stands for [cluster work], [cluster home] and so on."""
+"""The valid keys of each section. `cluster NAME` matches [cluster work], [cluster home] and so on."""
 
 _SETTING = re.compile(r"([^=:]*)[=:](.*)")
 QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
@@ -24,17 +24,17 @@ _COMMENT = re.compile(r"\s[#;]")
 _ALONE = "a comment stands on a line of its own; behind a value it is part of the value"
 _SLIPS = (
     (_COMMENT, _ALONE),
-    # A name that a shell, systemd, configparser, a template or the reader of a page would replace.
+    # A placeholder that a shell, systemd, configparser, a template or the reader of a manual should have replaced.
     (re.compile(r"(?:^|/)(\$\w{1,24}|\$?\{[^/]{1,24}\}|%\w|%\(\w{1,24}\)s|<[^/]{1,24}>)(?=/|$)"),
      "{} is not replaced here; write ~ for the home, or the path from / on"),
     (re.compile(r"^\w{1,8}:(?=[/\\])"), "{} begins no path here; write it from / on"),  # file:///srv, C:\data
-    (re.compile(r"[,;]+$"), "{} at its end is part of no path"),  # as spreadsheets leave it
+    (re.compile(r"[,;]+$"), "{} at its end is part of no path"),  # left behind by spreadsheets
 )
-"""What is surely no part of a path, with what to say. No more than that is quoted: the rest may be a secret."""
+"""Patterns of mistakes in a path, with their messages. Only the match is quoted, because the rest may be a secret."""
 
 
 class Setting(NamedTuple):
-    """A value as it was written, and where."""
+    """The raw text of a value and its location."""
 
     text: str
     place: str
@@ -43,9 +43,9 @@ class Setting(NamedTuple):
 # --- the file ----------------------------------------------------------------------------------------
 
 def decode(data: bytes, what: str, path: str) -> str:
-    """The text of a file as any editor saves it: UTF-8 or UTF-16 with its mark, and all line ends. Raises ConfigError.
+    """Decode a file as UTF-8, or as UTF-16 with a byte-order mark, and normalize line endings. Raises ConfigError.
 
-    A code page is not guessed at: what is wrong then is a folder's name.
+    Code pages are not guessed, because a wrong guess would corrupt a directory name.
     """
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
@@ -55,17 +55,17 @@ def decode(data: bytes, what: str, path: str) -> str:
         raise errors.ConfigError(
             f"the {what} {path} is no UTF-8 text (byte {error.start}, in line {line}); save it as UTF-8"
         ) from None
-    if "\0" in text:  # UTF-16 without its mark, or what a power cut left
+    if "\0" in text:  # UTF-16 without a byte-order mark, or damage from a power loss
         raise errors.ConfigError(f"the {what} {path} has zero bytes in it; save it as UTF-8")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def parse(text: str, path: str, known: Known) -> dict[str, Setting]:
-    """The settings of a file, by `section.key`; `path` is for messages. Raises ConfigError.
+    """Return a file's settings by `section.key`. `path` is used in messages. Raises ConfigError.
 
-    INI as `configparser` reads it, whose time grows with the square of some files: `[section]`, `key = value` or
-    `key: value`, comments on lines of their own after # or ;, and a value goes on in the lines that are further to the
-    right, whatever comments and empty lines are between them.
+    The syntax is that of `configparser`, which takes quadratic time on some files: `[section]`, `key = value` or `key:
+    value`, and whole-line comments that start with # or ;. A value continues on lines that are indented further, even
+    across comments and blank lines.
     """
     values: dict[str, list[str]] = {}
     places: dict[str, str] = {}
@@ -99,7 +99,7 @@ def _section(section: str, sections: set[str], place: str, known: Known) -> str:
 
 
 def _kind(section: str, known: Known) -> str:
-    """What `known` calls a section."""
+    """Return the key under which `known` lists a section."""
     word, _, name = section.partition(" ")
     named = f"{word} NAME"
     return named if name and named in known else section
@@ -109,7 +109,7 @@ def _name(section: str, key: str, given: Collection[str], place: str, known: Kno
     if not section:
         raise errors.ConfigError(f"{place}: this stands before the first [section]")
     if not key:
-        # The line itself may be a secret.
+        # Do not quote the line, which may be a secret.
         raise errors.ConfigError(f"{place}: neither a [section] nor key = value")
     check_key(section, key, place, known)
     name = f"{section}.{key}"
@@ -119,7 +119,7 @@ def _name(section: str, key: str, given: Collection[str], place: str, known: Kno
 
 
 def check_key(section: str, key: str, place: str, known: Known) -> None:
-    """Raise ConfigError for a key that the section does not have, with the one that was meant."""
+    """Raise ConfigError, with a suggestion, if the section has no such key."""
     keys = known[_kind(section, known)]
     if key not in keys:
         elsewhere = [f"[{other}] {key}" for other, theirs in known.items() if key in theirs]
@@ -128,8 +128,8 @@ def check_key(section: str, key: str, place: str, known: Known) -> None:
 
 
 def nearest(wrong: str, known: Iterable[str]) -> str:
-    """The end of a message about a name that does not exist."""
-    import difflib  # here, as most files are right
+    """Return a message suffix that suggests the closest known name, or lists them all."""
+    import difflib  # imported late, since most files are valid
 
     names = list(known)
     found = difflib.get_close_matches(wrong, names, n=1, cutoff=0.5)
@@ -139,7 +139,7 @@ def nearest(wrong: str, known: Iterable[str]) -> str:
 # --- values ------------------------------------------------------------------------------------------
 
 def read_value(text: str, parse: Callable[[str], T]) -> T:
-    """What a value means: as it stands, else without the quotes around it. Raises what `parse` raises."""
+    """Parse a value as written or, failing that, without surrounding quotes. Raises what `parse` raises."""
     text = text.strip()
     try:
         return parse(text)
@@ -152,13 +152,14 @@ def read_value(text: str, parse: Callable[[str], T]) -> T:
 
 
 def read_path(text: str) -> str:
-    """A path from / on; ~ at its beginning is the home. Raises UsageError.
+    """Return the absolute path, with a leading ~ expanded. Raises UsageError.
 
-    A slip would make a folder of that name, and a node start in it. What is there already is no slip.
+    Likely mistakes are rejected, because a node would create a directory of that name and start in it. A path that
+    already exists is accepted.
     """
     path = os.path.expanduser(text)
     if path.startswith("~"):
-        # It is not quoted: where a secret's path belongs, it may be the secret.
+        # Do not quote the value: the user may have entered a secret instead of its path.
         raise errors.UsageError("the ~ at its beginning is of nobody with a home here; write the path from / on")
     if text[:1] + text[-1:] in QUOTES and not os.path.lexists(path):
         raise errors.UsageError("a path stands here without quotes")
@@ -170,7 +171,7 @@ def read_path(text: str) -> str:
 
 
 def absolute(path: str) -> str:
-    """A path from / on. Raises UsageError."""
+    """Return the absolute path. Raises UsageError if the working directory was removed."""
     try:
         return os.path.abspath(path)
     except FileNotFoundError:

@@ -1,8 +1,8 @@
-"""Log lines on standard error: text for people and the journal, JSON for programs.
+"""Formats log records for standard error, as text or JSON.
 
-Text: `2025-01-31T12:00:00.123Z warning p2pfs.node.members.gossip: member b is dead id=ab12 before=suspect`. A
-record is one line, whatever its message holds; only a traceback follows on lines of its own, indented. Under systemd
-the time is left to the journal, and each line begins with its level in the form that it understands (sd-daemon(3)).
+Text looks like `2025-01-31T12:00:00.123Z warning p2pfs.node.members.gossip: member b is dead id=ab12 before=suspect`. A
+record is always one line, except that a traceback follows on indented lines. Under systemd the journal adds the time,
+and each line starts with a priority prefix (sd-daemon(3)).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _PRIORITIES = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNING, 4), 
 
 
 def set_up(level: str, format: str, stream: IO[str] | None = None, environ: Mapping[str, str] | None = None) -> None:
-    """Send all loggers to standard error (or `stream`), from `level` on, as "text" or "json". May be called again."""
+    """Log records of `level` and above to standard error (or `stream`), as "text" or "json". May be called again."""
     stream = stream or sys.stderr
     handler = logging.StreamHandler(stream)
     for_journal = is_journal(stream, os.environ if environ is None else environ)
@@ -33,10 +33,10 @@ def set_up(level: str, format: str, stream: IO[str] | None = None, environ: Mapp
 
 
 def is_journal(stream: IO[str], environ: Mapping[str, str]) -> bool:
-    """True when `stream` goes straight to systemd's journal: JOURNAL_STREAM names its device and inode."""
+    """Return whether `stream` is connected to systemd's journal, whose device and inode are in JOURNAL_STREAM."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):  # closed, or no file at all
+    except (OSError, ValueError):  # closed, or not a real file
         return False
     return environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
@@ -46,12 +46,12 @@ def _extras(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def _time(record: logging.LogRecord) -> str:
-    # Cut, not rounded: rounding could print .1000.
+    # Truncate the milliseconds, because rounding could print .1000.
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created)) + f".{int(record.created % 1 * 1000):03d}Z"
 
 
 def _one_line(text: str) -> str:
-    """The text with what could end or forge a line, or command a terminal, as escapes."""
+    """Escape characters that could end a line, forge one or control a terminal."""
     if text.isprintable():
         return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
@@ -63,15 +63,15 @@ def _quoted(value: object) -> str:
 
 
 class TextFormatter(logging.Formatter):
-    """One line a record, for people."""
+    """Formats each record as one human-readable line."""
 
     def __init__(self, is_dated: bool = True) -> None:
-        """Without a date there is no level either: who knows the one knows the other."""
+        """If `is_dated` is false, omit both time and level, because the journal records them."""
         super().__init__()
         self._is_dated = is_dated
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line, and an indented traceback where there is one."""
+        """Return the line, followed by an indented traceback if there is one."""
         head = f"{_time(record)} {record.levelname.lower()} " if self._is_dated else ""
         parts = [f"{head}{record.name}: {_one_line(record.getMessage())}"]
         parts += [f"{key}={_quoted(value)}" for key, value in _extras(record).items()]
@@ -82,10 +82,10 @@ class TextFormatter(logging.Formatter):
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line: time, level, logger, message, the record's extras, exception."""
+    """Formats each record as one line of JSON with time, level, logger, message, exception and extra fields."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """The object; an extra that has one of our names gets a `_` behind it."""
+        """Return the JSON object. An extra field whose name is already taken gets a trailing `_`."""
         fields: dict[str, Any] = {
             "time": _time(record), "level": record.levelname.lower(), "logger": record.name,
             "message": record.getMessage(),
@@ -98,14 +98,14 @@ class JsonFormatter(logging.Formatter):
 
 
 class JournalFormatter(logging.Formatter):
-    """Another one's lines, each with the record's priority: the journal keeps each as an entry of its own."""
+    """Prefixes each line from another formatter with the priority, since the journal stores lines separately."""
 
     def __init__(self, formatter: logging.Formatter) -> None:
         super().__init__()
         self._formatter = formatter
 
     def format(self, record: logging.LogRecord) -> str:
-        """All lines of the record."""
+        """Return all lines of the record, each with its prefix."""
         return _marked(self._formatter.format(record), record.levelno)
 
 
@@ -115,5 +115,5 @@ def _marked(text: str, level: int) -> str:
 
 
 def failure(text: str) -> str:
-    """What a command is about to say on standard error, as the journal wants it when that goes there: from a timer."""
+    """Add the error priority to a command's message if standard error goes to the journal, as under a timer."""
     return _marked(text, logging.ERROR) if is_journal(sys.stderr, os.environ) else text

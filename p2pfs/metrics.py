@@ -1,8 +1,8 @@
-"""Every metric that a node counts, one row each. `METRICS` prints them; docs/MONITORING.md explains them.
+"""Defines all metrics of a node. The `METRICS` verb returns them, and docs/MONITORING.md explains them.
 
-All is counted in plain numbers, by the hub alone. The library that prints them comes when somebody asks: to load it
-takes a tenth of a node's start. Labels have few values, whoever asks for what: verbs, outcomes, states, kinds of
-callers.
+Values are plain numbers that only the hub updates. The Prometheus library is imported on the first scrape, because it
+would add a tenth to a node's startup time. Labels (verbs, outcomes, states, kinds of caller) have low cardinality,
+whatever clients send.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from prometheus_client.core import Metric as Family
 
 UP_TO_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
-"""The buckets of `request_seconds`: from a block in memory to a file of some gigabytes."""
+"""Histogram buckets of `request_seconds`, ranging from a cached block to a file of several gigabytes."""
 
 
 class Number:
-    """What is counted, or set."""
+    """The value of a counter or gauge."""
 
     __slots__ = ("value",)
 
@@ -29,20 +29,20 @@ class Number:
         self.value = 0.0
 
     def inc(self, by: float = 1) -> None:
-        """So much more."""
+        """Increase the value by `by`."""
         self.value += by
 
     def dec(self) -> None:
-        """One less."""
+        """Decrease the value by one."""
         self.value -= 1
 
     def set(self, value: float) -> None:
-        """It is this now."""
+        """Replace the value."""
         self.value = value
 
 
 class Durations:
-    """How often something took how long."""
+    """A histogram of durations."""
 
     __slots__ = ("_up_to_s", "counts", "seconds")
 
@@ -52,12 +52,12 @@ class Durations:
         self.counts = [0] * (len(up_to_s) + 1)
 
     def observe(self, seconds: float) -> None:
-        """Once more."""
+        """Record one duration."""
         self.seconds += seconds
         self.counts[bisect.bisect_left(self._up_to_s, seconds)] += 1
 
     def buckets(self) -> list[tuple[str, float]]:
-        """As Prometheus has them: each counts what the smaller ones count, too."""
+        """Return cumulative bucket counts, as Prometheus expects."""
         return list(zip([*map(str, self._up_to_s), "+Inf"], itertools.accumulate(self.counts), strict=True))
 
 
@@ -66,7 +66,7 @@ Samples = Iterable[tuple[Labels, float | Durations]]
 
 
 class Row(NamedTuple):
-    """What there is to know of a metric beside its value."""
+    """A metric's name, type, label names and help text."""
 
     name: str
     type: str
@@ -75,7 +75,7 @@ class Row(NamedTuple):
 
 
 class Metric(Number):
-    """One without labels, or all that have them."""
+    """A counter or gauge: a single value if it has no labels, otherwise one value per label set."""
 
     def __init__(self, row: Row) -> None:
         super().__init__()
@@ -83,26 +83,26 @@ class Metric(Number):
         self._by_labels: dict[Labels, Number] = {} if row.labels else {(): self}
 
     def labels(self, *values: str) -> Number:
-        """The one with these."""
+        """Return the value for these labels, creating it if necessary."""
         found = self._by_labels.get(values)
         if found is None:
             found = self._by_labels[values] = Number()
         return found
 
     def samples(self) -> Samples:
-        """By labels."""
+        """Return each label set with its value."""
         return [(labels, number.value) for labels, number in self._by_labels.items()]
 
 
 class View(NamedTuple):
-    """A metric that is read off what others count."""
+    """A metric whose samples are computed from values kept elsewhere."""
 
     row: Row
     samples: Callable[[], Samples]
 
 
 class Traffic(Durations):
-    """What came through one door for one verb, since the start."""
+    """Request durations and byte counts since startup, for one kind of caller and one verb."""
 
     __slots__ = ("received_bytes", "sent_bytes")
 
@@ -116,7 +116,7 @@ _traffic: dict[tuple[str, str], Traffic] = {}
 
 
 def traffic(door: str, verb: str) -> Traffic:
-    """That of one door, which is a kind of `tls.Party`, and one verb of `core/protocol/wire.py`."""
+    """Return the statistics for a kind of caller (`door`, see `tls.Party`) and a verb of `core/protocol/wire.py`."""
     found = _traffic.get((door, verb))
     if found is None:
         found = _traffic[door, verb] = Traffic()
@@ -124,7 +124,7 @@ def traffic(door: str, verb: str) -> Traffic:
 
 
 def all_traffic() -> list[tuple[tuple[str, str], Traffic]]:
-    """By door and verb."""
+    """Return the statistics of all requests, by kind of caller and verb."""
     return list(_traffic.items())
 
 
@@ -222,7 +222,7 @@ VERSION = _gauge("version_info", "1 for the version that this node runs", "versi
 
 @functools.cache
 def requests(verb: str, outcome: str) -> Number:
-    """The counter of REQUESTS with these labels: to find it takes longer than to count."""
+    """Return the REQUESTS counter for these labels. Cached, because the lookup costs more than the increment."""
     return REQUESTS.labels(verb, outcome)
 
 
@@ -231,15 +231,15 @@ def _all() -> Iterator[Metric | View]:
 
 
 def table() -> Iterator[Row]:
-    """All of this module's own, in their order."""
+    """Return the descriptions of this module's metrics, in definition order."""
     return (metric.row for metric in _all())
 
 
 class _Collector:
-    """All of this module's own, as the library wants them."""
+    """Adapts this module's metrics to prometheus_client."""
 
     def collect(self) -> Iterator[Family]:
-        """In the order of `table`."""
+        """Yield the metric families in the order of `table`."""
         from prometheus_client import core
 
         kinds: dict[str, Any] = {
@@ -257,10 +257,10 @@ class _Collector:
 
 
 def render() -> bytes:
-    """All metrics in Prometheus text format."""
+    """Return all metrics in the Prometheus text format."""
     from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 
     registry = CollectorRegistry()
-    ProcessCollector("p2pfs", registry=registry)  # without our name before theirs, node_exporter refuses the text
+    ProcessCollector("p2pfs", registry=registry)  # node_exporter rejects these metrics without a prefix
     registry.register(_Collector())
     return generate_latest(registry)

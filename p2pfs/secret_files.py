@@ -1,4 +1,4 @@
-"""Files that only their owner may read: keys and secrets."""
+"""Checks that files with keys or secrets are accessible only to their owner."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from p2pfs import errors
 
 
 def require_private(path: str | os.PathLike[str], what: str) -> None:
-    """Raise ConfigError when group or others can use a file, with the command that mends it, and when it is not there.
+    """Raise ConfigError if the file is missing or accessible to group or others; the latter suggests a chmod command.
 
-    `what` the file holds: "a secret". What is no regular file, a pipe say, is for its maker to guard.
+    `what` describes the content, such as "a secret". Only regular files are checked; a pipe is its creator's
+    responsibility.
     """
     try:
         mode = os.stat(path).st_mode

@@ -1,4 +1,4 @@
-"""Sparse files: what a file system keeps nothing for is neither read nor written."""
+"""Detects holes and zero runs, so that sparse files can be copied without reading or writing their holes."""
 
 from __future__ import annotations
 
@@ -9,29 +9,29 @@ _HEAD = 4096
 
 
 def is_hole(fd: int, offset: int, length: int) -> bool:
-    """True when the file has this range, all zeros, and the file system keeps nothing for it."""
+    """Return whether the range lies entirely within a hole of the file."""
     return 0 < length <= hole_bytes(fd, offset)
 
 
 def hole_bytes(fd: int, offset: int) -> int:
-    """For how many bytes of the file from there on the file system keeps nothing. What it cannot tell is no hole."""
+    """Return the length of the hole at `offset`, or 0 if there is none or the file system cannot report it."""
     found = os.fstat(fd)
     if found.st_blocks * 512 >= found.st_size or offset >= found.st_size:
         return 0
     try:
-        # Opened anew, as a search moves the position, and the descriptor's is that of whoever gave it to us.
+        # Reopen the file: seeking would move the file position, which is shared with the descriptor's owner.
         own = os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
         return 0
     try:
         return os.lseek(own, offset, os.SEEK_DATA) - offset
     except OSError as error:
-        return found.st_size - offset if error.errno == errno.ENXIO else 0  # no data from there to the end
+        return found.st_size - offset if error.errno == errno.ENXIO else 0  # the hole extends to the end
     finally:
         os.close(own)
 
 
 def is_zero(data: bytes | memoryview) -> bool:
-    """True for zeros alone; others are mostly told by their first bytes."""
+    """Return whether the data is all zeros. Checking the first bytes rejects most other data quickly."""
     head = bytes(data[:_HEAD])
     return head == bytes(len(head)) and bytes(data) == bytes(len(data))

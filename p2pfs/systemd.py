@@ -1,7 +1,7 @@
-"""Talking to systemd: readiness, reload, stop, status and the watchdog (sd_notify(3), sd_watchdog_enabled(3)).
+"""Sends systemd notifications: readiness, reload, stop, status and watchdog (sd_notify(3), sd_watchdog_enabled(3)).
 
-Without systemd in the environment everything here does nothing. By hand, since it is one datagram of text whose form is
-promised to stay; a watchdog that is fed by the hub no library has.
+Outside systemd, all calls do nothing. No library is used: a notification is one text datagram with a stable format, and
+no library feeds the watchdog from the gevent hub.
 """
 
 from __future__ import annotations
@@ -15,28 +15,28 @@ from collections.abc import Mapping
 log = logging.getLogger(__name__)
 
 SEND_S = 1.0
-"""A service manager that does not take a message for so long must not hold up the node."""
+"""Send timeout, so that an unresponsive service manager cannot stall the node."""
 
 
 class Notifier:
-    """The service manager that started this process, or nobody."""
+    """Notifies the service manager that started this process, if there is one."""
 
     def __init__(self, environ: Mapping[str, str] | None = None) -> None:
         environ = os.environ if environ is None else environ
         self._address = _address(environ.get("NOTIFY_SOCKET", ""))
         self.watchdog_s = _watchdog_s(environ) if self._address else None
-        """Without `alive` for so many seconds the process is killed; None when nobody watches."""
+        """The process is killed if `alive` is not called for this many seconds. None if there is no watchdog."""
 
     def ready(self, status: str) -> None:
-        """Started, or done with reloading."""
+        """Report that startup or a reload has finished."""
         self._send("READY=1", f"STATUS={status}")
 
     def reloading(self) -> None:
-        """The configuration is being read again; `ready` must follow."""
+        """Report that the configuration is being reloaded. `ready` must follow."""
         self._send("RELOADING=1", f"MONOTONIC_USEC={time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000}")
 
     def stopping(self, status: str) -> None:
-        """On the way to the end."""
+        """Report that shutdown has begun."""
         self._send("STOPPING=1", f"STATUS={status}")
 
     def alive(self) -> None:
@@ -65,7 +65,7 @@ def _address(path: str) -> str | None:
 
 
 def _watchdog_s(environ: Mapping[str, str]) -> float | None:
-    """The interval, where it is meant for this process and not for one that inherited the environment."""
+    """Return the watchdog interval, unless it is unset or was inherited from another process."""
     text = environ.get("WATCHDOG_USEC", "")
     if environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()) or not text.isascii() or not text.isdigit():
         return None

@@ -1,4 +1,4 @@
-"""Text of strangers in messages: what a terminal would obey, or take for a line of ours, is taken out."""
+"""Sanitizes untrusted text, so that it cannot control a terminal or forge a line of output."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import re
 
 
 def printable(text: str) -> str:
-    """Text without anything that a terminal would obey."""
+    """Replace unprintable characters, except newlines, with `?`."""
     return "".join(char if char.isprintable() or char == "\n" else "?" for char in text)
 
 
 def message(text: str) -> str:
-    """As `printable`, for what begins with our name: a further line never looks like one of ours."""
+    """Like `printable`, but also indent continuation lines so that they cannot pass for separate messages."""
     return re.sub(r"\n(?! )", "\n  ", printable(text))

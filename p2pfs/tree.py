@@ -1,7 +1,7 @@
-"""Walking trees on the local disk without being led elsewhere. Making them is the client's (`client/download/tree_writer.py`).
+"""Walks directory trees on the local disk safely. `client/download/tree_writer.py` creates them.
 
-Reading never follows a symbolic link (but the one that the user named), never opens anything that is no regular file,
-and never waits for a FIFO. What is wanted of a tree, and what was missed of it, is in a `FileSelection`.
+A scan follows no symbolic link except the one that the user named, opens no special files and never blocks on a FIFO. A
+`FileSelection` says which entries to include and records those that were skipped.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from p2pfs.core.ipld.directory import check_name, show
 T = TypeVar("T")
 
 MAX_TREE_DEPTH = 256
-"""Directories in each other, read or made. What is read stays far below what core.dag walks."""
+"""Maximum nesting of directories, read or created. It is far below the limit of `core.ipld.dag`."""
 _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 FOLDER = os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY | os.O_CLOEXEC
 IGNORE = b".p2pfsignore"
-"""In any directory: what to leave out of it, as a .gitignore says it."""
+"""A file in any directory that lists exclude patterns in .gitignore syntax."""
 MAX_PATTERNS_BYTES = 1024 * 1024
 STORED = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 SPECIAL = {
@@ -35,38 +35,37 @@ SPECIAL = {
 
 
 class Attributes(NamedTuple):
-    """What a store keeps of an entry beside its content, when it is asked to."""
+    """The mode and modification time of an entry, stored on request along with its content."""
 
     mode: int | None
-    """The 12 bits of the rights; None for a symbolic link, which has none."""
+    """The 12 permission bits, or None for a symbolic link."""
     seconds: int
     nanoseconds: int
 
 
 def attributes_of(found: os.stat_result) -> Attributes:
-    """Of what the system says."""
+    """Extract the attributes from a stat result."""
     mode = None if stat.S_ISLNK(found.st_mode) else stat.S_IMODE(found.st_mode)
     return Attributes(mode, *divmod(found.st_mtime_ns, 1_000_000_000))
 
 
 class Event(NamedTuple):
-    """What a scan comes to: "enter" and "leave" stand around what is in a directory."""
+    """One step of a scan. "enter" and "leave" enclose the contents of a directory."""
 
     kind: Literal["enter", "file", "symlink", "leave"]
     name: bytes
-    """The entry's own name; of the first event, the name under which the user gave it."""
+    """The entry's name. For the first event, it is the name that the user gave."""
     path: bytes
-    """Where it is."""
     size: int = 0
-    """Bytes of a file at the time of the scan."""
+    """File size in bytes at the time of the scan."""
     target: bytes = b""
-    """Of a symbolic link."""
+    """Target of a symbolic link."""
     found: os.stat_result | None = None
-    """What the system said of it; not of "leave"."""
+    """The entry's stat result; None for "leave"."""
 
 
 class _Level(NamedTuple):
-    """A directory that a scan is in."""
+    """A directory that is being scanned."""
 
     names: Iterator[bytes]
     name: bytes
@@ -75,11 +74,10 @@ class _Level(NamedTuple):
 
 
 def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = None) -> Iterator[Event]:
-    """A file, symbolic link or directory and all that is in it, names sorted as bytes, one directory in memory a level.
+    """Yield events for a path and everything below it, with names in byte order and one listing in memory per level.
 
-    Raises NotFound when the path is not there, Refused for what cannot be read or is neither file, directory nor
-    symbolic link, UsageError for a name that no directory may hold. All of them name the path. What is wrong below a
-    directory goes to `choice`, which raises it unless told otherwise.
+    Raises NotFound if the path does not exist, Refused for unreadable or special files, and UsageError for an invalid
+    name. Every error names the path. Errors inside a directory go to `choice`, which raises them by default.
     """
     choice = choice or FileSelection()
     given = os.fsencode(path)
@@ -88,7 +86,7 @@ def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = No
     name = own_name(given)
     top = os.path.realpath(given)
     if not os.path.exists(top) and os.path.exists(given):
-        top = given  # /dev/fd/63, which a shell makes of <(...): what it leads to has no name
+        top = given  # /dev/fd/63 from a shell's <(...) has no real path
     with reading(top):
         found = os.stat(top)
     event = _event(name, top, found)
@@ -119,7 +117,7 @@ def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = No
 
 
 def own_name(path: bytes) -> bytes:
-    """What the thing that a path leads to is called: of `..`, the folder above. Raises NotFound."""
+    """Return the last component of the absolute path, so `..` gives the parent's name. Raises NotFound."""
     try:
         return os.path.basename(os.path.abspath(path))
     except FileNotFoundError:
@@ -127,7 +125,7 @@ def own_name(path: bytes) -> bytes:
 
 
 def open_file(path: bytes) -> int:
-    """An open descriptor of a regular file that a scan named. Raises NotFound, Refused."""
+    """Open a regular file found by a scan and return its descriptor. Raises NotFound, Refused."""
     try:
         fd = os.open(path, _READ)
     except OSError as error:
@@ -139,15 +137,14 @@ def open_file(path: bytes) -> int:
 
 
 class Unread(errors.Refused):
-    """A file could not be read to the end that it had: it is about the file, where others of its kind are not."""
+    """A file could not be read completely. Unlike other Refused errors, it concerns only that file."""
 
 
 def read_steadily(fd: int, read: Callable[[int], T], again: Callable[[int], T] | None = None) -> tuple[T, bool]:
-    """What `read` makes of the bytes that a file has, while others may write to it; and whether these were there at
-    one time.
+    """Call `read(size)` on a file that may be changing. Return the result and whether it is a consistent snapshot.
 
-    What only grew is as long as it was: that is so when `again`, or `read`, makes the same of the same length. What
-    changed otherwise is read once more.
+    A file that was only appended to is taken at its original length. This is assumed if `again` (by default `read`)
+    gives the same result for that length. After any other change, the file is read once more.
     """
     before = os.fstat(fd)
     found = read(before.st_size)
@@ -160,23 +157,23 @@ def read_steadily(fd: int, read: Callable[[int], T], again: Callable[[int], T] |
 
 
 def is_same(before: os.stat_result, after: os.stat_result) -> bool:
-    """Was nothing written to a file between the two?"""
+    """Return whether the file's size and mtime are unchanged between two stat calls."""
     return (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns)
 
 
 def hides_bytes(fd: int, size: int) -> bool:
-    """True for a regular file of which the system says that it is empty, and it is not (/proc, some of FUSE).
+    """Return whether a regular file reports size 0 but has content (/proc, some FUSE file systems).
 
-    `size` is what it said just now. What was written to since then has a size: it hides nothing, it changed.
+    `size` is the size just reported. A file that was written to since then has a size now, and does not count.
     """
     return not size and bool(os.pread(fd, 1, 0)) and not os.fstat(fd).st_size
 
 
 @contextlib.contextmanager
 def reading(path: bytes | str) -> Iterator[None]:
-    """What the system refuses inside the block is raised as NotFound or Refused that names the path (text: as it is).
+    """Convert an OSError in the block to NotFound or Refused that names the path. A str path is shown verbatim.
 
-    For reading alone: whatever else failed inside, in a callback say, would be blamed on the file.
+    Wrap only the reads: any other failure inside, such as in a callback, would be blamed on the file.
     """
     try:
         yield
@@ -185,7 +182,7 @@ def reading(path: bytes | str) -> Iterator[None]:
 
 
 def _look(name: bytes, folder: _Level, choice: FileSelection, device: int) -> Event | None:
-    """An entry of a directory; None when it is not wanted, or missed."""
+    """Return the event for a directory entry, or None if it is excluded or skipped."""
     path, kind = os.path.join(folder.path, name), "unread"
     try:
         found = _lstat(path)
@@ -232,9 +229,9 @@ def _event(name: bytes, path: bytes, found: os.stat_result) -> Event:
 
 
 def _enter(event: Event, rules: Rules, choice: FileSelection, device: int) -> _Level:
-    """A directory with its names: one that does not tell them is not there for a scan, rather than empty."""
+    """List a directory. If that fails, raise instead of treating it as empty."""
     if choice.one_file_system and event.found is not None and event.found.st_dev != device:
-        return _Level(iter(()), event.name, event.path, rules)  # where something can be mounted again
+        return _Level(iter(()), event.name, event.path, rules)  # keep the mount point as an empty directory
     with reading(event.path):
         fd = os.open(event.path, FOLDER)
         try:
@@ -248,20 +245,20 @@ def _enter(event: Event, rules: Rules, choice: FileSelection, device: int) -> _L
 
 
 def _pattern_lines(path: bytes) -> list[str]:
-    """Of a file in the tree. Raises Refused: without it, what was to stay here would be stored."""
+    """Read an ignore file. Raises Refused if it is unreadable, since excluded files would otherwise be stored."""
     with os.fdopen(open_file(path), "rb") as file, reading(path):
         return pattern_lines(file.read(MAX_PATTERNS_BYTES + 1), os.fsdecode(path))
 
 
 def pattern_lines(data: bytes, path: str) -> list[str]:
-    """Lines of a text file as any editor saves it. Raises ConfigError for what is no text."""
+    """Decode a pattern file into lines. Raises ConfigError if it is too large or not text."""
     if len(data) > MAX_PATTERNS_BYTES:
         raise errors.ConfigError(f"{path}: over {MAX_PATTERNS_BYTES} bytes; is it the right file?")
     return ini.decode(data, "file", path).split("\n")
 
 
 def cannot(verb: str, path: bytes | str, error: OSError) -> NoReturn:
-    """Raise what the system refused as NotFound (there is nothing to read), NoSpace or Refused that names the path."""
+    """Raise an OSError as NotFound (a missing file on read), NoSpace or Refused, naming the path."""
     shown = path if isinstance(path, str) else show(path)
     if verb == "read" and error.errno in (errno.ENOENT, errno.ENOTDIR):
         raise errors.NotFound(f"{shown}: {error.strerror}") from error

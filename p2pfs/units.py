@@ -1,7 +1,7 @@
-"""Sizes and durations as people write and read them: configuration, command line and tables use these.
+"""Parses and formats sizes and durations for the configuration, the command line and tables.
 
-`parse_*` raise UsageError with what is allowed; `exact_*` are their inverses (what is parsed again is equal);
-`format_*` are for eyes and round.
+`parse_*` raise UsageError with the allowed forms. `exact_*` are their inverses and round-trip. `format_*` round for
+display.
 """
 
 from __future__ import annotations
@@ -19,11 +19,12 @@ DURATION_ALLOWED = "a number with ms, s, m (or min), h, d or w; without a unit i
 _BINARY = {"PiB": 1 << 50, "TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
 _DECIMAL = {"PB": 10**15, "TB": 10**12, "GB": 10**9, "MB": 10**6, "kB": 10**3}
 _SIZES = {"": 1, "b": 1} | {unit.lower(): factor for unit, factor in (_BINARY | _DECIMAL).items()}
-_SIZES |= {unit[:length].lower(): factor for unit, factor in _BINARY.items() for length in (1, 2)}  # as dd, df, kubectl
+# as in dd, df, kubectl
+_SIZES |= {unit[:length].lower(): factor for unit, factor in _BINARY.items() for length in (1, 2)}
 _DURATIONS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 _READ_MS = _DURATIONS_MS | {"": 1000, "w": 7 * 86_400_000, "min": 60_000, "sec": 1000}
-"""More than is ever printed: older nodes read what we print, and know fewer."""
-# More digits than any value has: what is too large is told from what is no number.
+"""Units accepted on input. Fewer are printed, because older nodes parse our output and do not know them all."""
+# Match more digits than any valid value has, to distinguish "too large" from "not a number".
 _NUMBER = re.compile(r"([0-9]{1,1000}(?:\.[0-9]{1,9})?) ?([A-Za-z]{0,3})")
 _MAX_SIZE = 1 << 63
 _MAX_DURATION_MS = 100 * 366 * 86_400_000
@@ -40,7 +41,7 @@ def _amount(text: str, factors: dict[str, int], what: str, allowed: str, most: i
 
 
 def parse_size(text: str) -> int:
-    """Bytes of `64KiB`, `2GiB`, `1.5GB` or `4096`; units in any case. Raises UsageError."""
+    """Parse `64KiB`, `2GiB`, `1.5GB` or `4096` into bytes. Units are case-insensitive. Raises UsageError."""
     amount = _amount(text.lower(), _SIZES, "size", SIZE_ALLOWED, _MAX_SIZE)
     if amount.denominator != 1:
         raise errors.UsageError(f"{text[:40]!r} is not a whole number of bytes")
@@ -48,12 +49,12 @@ def parse_size(text: str) -> int:
 
 
 def parse_duration(text: str) -> float:
-    """Seconds of `500ms`, `10s`, `10m`, `24h`, `30d` or `2.5`. Raises UsageError."""
+    """Parse `500ms`, `10s`, `10m`, `24h`, `30d` or `2.5` into seconds. Raises UsageError."""
     return float(_amount(text, _READ_MS, "duration", DURATION_ALLOWED, _MAX_DURATION_MS) / 1000)
 
 
 def exact_size(size_bytes: int) -> str:
-    """The shortest text that `parse_size` reads as exactly this: `64MiB`, `1GB`, `4097`."""
+    """Return the shortest text that `parse_size` reads as exactly this size: `64MiB`, `1GB`, `4097`."""
     for unit, factor in sorted((_BINARY | _DECIMAL).items(), key=lambda item: -item[1]):
         if size_bytes and size_bytes % factor == 0:
             return f"{size_bytes // factor}{unit}"
@@ -61,7 +62,7 @@ def exact_size(size_bytes: int) -> str:
 
 
 def exact_duration(seconds: float) -> str:
-    """The shortest text that `parse_duration` reads as this, to the microsecond: `500ms`, `10m`, `2.5s`."""
+    """Return the shortest text that `parse_duration` reads back to the microsecond: `500ms`, `10m`, `2.5s`."""
     thousandths = round(seconds * 1_000_000)
     for unit, factor in _DURATIONS_MS.items():
         if thousandths and thousandths % (factor * 1000) == 0:
@@ -70,9 +71,9 @@ def exact_duration(seconds: float) -> str:
 
 
 def format_size(size_bytes: float) -> str:
-    """For people, three digits: `512 B`, `1.25 GiB`, `64.0 MiB`."""
+    """Format a size with three digits: `512 B`, `1.25 GiB`, `64.0 MiB`."""
     for unit, factor in _BINARY.items():
-        # 1023.7 MiB would print as four digits: it is 1.00 GiB.
+        # 1023.7 MiB would need four digits, so it is shown as 1.00 GiB.
         if abs(size_bytes) >= 0.9995 * factor:
             amount = size_bytes / factor
             decimals = 2 if abs(amount) < 9.995 else 1 if abs(amount) < 99.95 else 0
@@ -81,7 +82,7 @@ def format_size(size_bytes: float) -> str:
 
 
 def format_duration(seconds: float) -> str:
-    """For people, two units at most: `350 ms`, `2.5 s`, `4 m 10 s`, `3 h 5 m`, `12 d`."""
+    """Format a duration with at most two units: `350 ms`, `2.5 s`, `4 m 10 s`, `3 h 5 m`, `12 d`."""
     if seconds < 0.9995:
         return f"{seconds * 1000:.0f} ms"
     if seconds < 9.95:

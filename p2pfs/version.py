@@ -1,3 +1,3 @@
-"""The version, in one place: setup.cfg, `--version` and the membership rows read it."""
+"""Defines the version number, which setup.cfg, `--version` and the membership records read."""
 
 VERSION = "0.1.0"

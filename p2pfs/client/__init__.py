@@ -1,4 +1,4 @@
-"""The blocking client for Python programs and the command line. Imports no gevent, patches nothing."""
+"""The blocking client for Python programs and the command line. It neither imports gevent nor patches anything."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _HOMES = {"Client": "client", "as_json": "notebook"} | dict.fromkeys(
 
 
 def __getattr__(name: str) -> Any:
-    """Load on demand: completion has no time for all of it."""
+    """Import lazily, so that shell completion stays fast."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(importlib.import_module(f"{__name__}.{_HOMES.get(name, 'answers')}"), name)

@@ -1,7 +1,7 @@
-"""What a node answers about content and members: one NamedTuple a message, named as in docs/PROTOCOL.md section 5.
+"""Typed responses about content and members: one NamedTuple per message, named as in docs/PROTOCOL.md section 5.
 
-What it answers about its own upkeep is in `reports`; how they are checked, in `parsing`. Programs unpack them: how one
-gets another field is in `grown`.
+`reports` has the responses about maintenance, and `parsing` validates both. Programs unpack these tuples, so new fields
+are added as described in `extra_fields`.
 """
 
 from __future__ import annotations
@@ -15,36 +15,39 @@ from p2pfs.core.ipld.cid import CID
 
 
 class Progress(NamedTuple):
-    """How far an operation is; what a `progress` callback is given."""
+    """The progress of an operation, as passed to a `progress` callback."""
 
     bytes: int
-    """Bytes of content handled so far."""
+    """Bytes of content processed so far."""
     size: int | None
-    """Bytes in all; None when nobody can know (a pipe)."""
+    """Total bytes, or None if unknown (as for a pipe)."""
 
 
 OnProgress = Callable[[Progress], None]
 
 
 class Stored(NamedTuple):
-    """The receipt of a store: what is where, durably."""
+    """The result of a store: what was written durably, and where."""
 
     cid: CID
     name: str
     size: int
     sha256: str | None
-    """Hex digest of the plain file, as sha256sum prints it; None for a directory."""
+    """SHA-256 of the file in hex, as sha256sum prints it. None for a directory."""
     blocks: int
     new_blocks: int
     new_bytes: int
     """Bytes of the blocks that no node had before."""
     replicas: int
-    """The smallest number of durable copies of any block."""
+    """The lowest number of durable replicas of any block."""
     nodes: list[str]
-    """Names of the nodes that hold some of it."""
+    """Names of the nodes that hold some of the blocks."""
     link: str | None = None
-    """What to call it instead of its CID when it is encrypted; the key may be in it. `cid`, `blocks` and the rest are
-    of what the nodes hold; `size` is the plain content's, and there is no `sha256`."""
+    """For encrypted content, the link to use instead of the CID. It may contain the key.
+
+    `cid`, `blocks` and the other fields then describe the ciphertext, `size` is the plaintext size, and `sha256` is
+    None.
+    """
 
 
 class _Entry(NamedTuple):
@@ -53,43 +56,43 @@ class _Entry(NamedTuple):
     type: str
     """`file`, `directory` or `symlink`."""
     size: int | None
-    """Bytes of a file; None for a directory."""
+    """File size in bytes. None for a directory."""
     link: str | None = None
-    """Of an entry of an encrypted directory, whose `cid` is the directory's."""
+    """The link of an entry in an encrypted directory. `cid` is then the directory's CID."""
 
 
 class Entry(Grown, _Entry):
     """An entry of a directory."""
 
     mode: int | None = None
-    """Permissions (12 bits), where they were stored with it."""
+    """The 12 permission bits, if they were stored."""
     mtime: list[int] | None = None
-    """When it was changed last before it was stored, in seconds and nanoseconds, where that was stored with it."""
+    """Modification time as seconds and nanoseconds, if it was stored."""
 
 
 class Bucket(NamedTuple):
-    """A bucket of the S3 door."""
+    """An S3 bucket."""
 
     name: str
     objects: int
     bytes: int
-    """Of all versions of its objects."""
+    """Total size of all object versions."""
     created: float
-    """Wall clock in seconds."""
+    """Unix time in seconds."""
 
 
 class Snapshot(NamedTuple):
-    """A bucket as a directory that is pinned."""
+    """A bucket's contents, pinned as a directory."""
 
     cid: CID
     name: str
-    """The pin's."""
+    """Name of the pin."""
     size: int
     objects: int
 
 
 class PinRow(NamedTuple):
-    """A root that the cluster keeps."""
+    """A pin: a root that the cluster retains."""
 
     cid: CID
     name: str
@@ -98,30 +101,30 @@ class PinRow(NamedTuple):
     replicas: int
     blocks: int
     created: float
-    """When it was pinned: wall clock in seconds."""
+    """When it was pinned, as Unix time in seconds."""
 
 
 class Listed(NamedTuple):
-    """A name by its newest version, or one of its versions."""
+    """A row of a listing: a name with its newest version, or one version of a name."""
 
     cid: CID
     name: str
-    """Empty: it has none."""
+    """Empty for an unnamed pin."""
     size: int
     created: float
-    """When it was stored: wall clock in seconds."""
+    """When it was stored, as Unix time in seconds."""
     versions: int | None = None
-    """How many there are of the name, where each is listed once."""
+    """Number of versions, in listings that show each name once."""
     type: str | None = None
-    """`file`, `directory` or `symlink`; None where the node cannot tell at once."""
+    """`file`, `directory` or `symlink`. None if the node cannot determine it immediately."""
     until: float | None = None
-    """Of a version that was removed: so long `restore` can bring it back."""
+    """For a removed version, the time until which `restore` can recover it."""
     expires: float | None = None
-    """When it is removed by itself; None: never."""
+    """When it is removed automatically. None if it never expires."""
 
 
 class Version(NamedTuple):
-    """One of the roots that were pinned under a name."""
+    """One of the roots pinned under a name."""
 
     cid: CID
     name: str
@@ -131,25 +134,25 @@ class Version(NamedTuple):
     blocks: int
     created: float
     shared_blocks: int | None
-    """Blocks that the version before it has, too; None for the oldest, and where it would take long to find out."""
+    """Blocks shared with the previous version. None for the oldest version, or if counting would take too long."""
     shared_bytes: int | None
 
 
 class Transfer(NamedTuple):
-    """A store or get that runs on a node."""
+    """A store or get in progress on a node."""
 
     kind: str
     """`store`, `import`, `restore`, `get` or `export`."""
     name: str
-    """The name that it will have, or the REF that was asked for."""
+    """The name being stored, or the REF being read."""
     bytes: int
-    """So far."""
+    """Bytes transferred so far."""
     size: int | None
-    """In all, where the node knows it."""
+    """Total bytes, if the node knows them."""
     since: float
-    """Wall clock in seconds."""
+    """Start time, as Unix time in seconds."""
     address: str
-    """Where who asked is; empty at the control socket, where the HTTP door is, too."""
+    """The client's address. Empty for the control socket, which the HTTP gateway also uses."""
 
 
 class _Stat(NamedTuple):
@@ -158,62 +161,62 @@ class _Stat(NamedTuple):
     size: int | None
     blocks: int
     bytes: int
-    """Bytes of the distinct blocks, branches included."""
+    """Total size of the distinct blocks, including branch blocks."""
     entries: int | None
     target: str | None
-    """Where a symbolic link points."""
+    """Target of a symbolic link."""
     sha256: str | None
     pins: list[str]
     """Names under which exactly this root is pinned, newest first."""
 
 
 class Stat(Grown, _Stat):
-    """Figures of a root, or of something inside it."""
+    """Information about a root or a path inside it."""
 
     total_size: int | None = None
-    """Bytes of the file, or of all files below the directory."""
+    """Size in bytes of the file, or of all files below the directory."""
     created: float | None = None
-    """When it was pinned last: wall clock in seconds."""
+    """When it was last pinned, as Unix time in seconds."""
     expires: float | None = None
-    """When the last of its pins is removed by itself; None: never."""
+    """When its last pin is removed automatically. None if it never expires."""
     mode: int | None = None
-    """As of an `Entry`."""
+    """The 12 permission bits, if they were stored."""
     mtime: list[int] | None = None
 
 
 class MemberRoom(NamedTuple):
-    """The room of one member, in bytes; None: it did not say."""
+    """The storage capacity of one member in bytes. A field is None if the member did not report it."""
 
     name: str
     state: str
     used: int | None
     free: int | None
     held: int | None
-    """Of `used`: blocks that no pin wants any more, most of them of removed files."""
+    """The part of `used` taken by blocks that no pin references, mostly from removed files."""
 
 
 class _Room(NamedTuple):
     used: int
     free: int
     copies: int
-    """Of each block, as a store gets them now."""
+    """Replicas of each block that a store would get now."""
     fits: int
-    """How much more content there is room for, in so many copies."""
+    """How much more content fits with that many replicas."""
     held: int
     until: float | None
-    """When the last of what is held may be collected: wall clock in seconds."""
+    """When the last of the `held` blocks may be garbage-collected, as Unix time in seconds."""
     members: list[MemberRoom]
 
 
 class Room(Grown, _Room):
-    """The room of the cluster, in bytes."""
+    """The storage capacity of the cluster in bytes."""
 
     shortage: str = ""
-    """Why blocks get fewer replicas than configured, and what to do; empty unless needed nodes are away."""
+    """Why blocks get fewer replicas than configured, and what to do. Empty unless required nodes are down."""
 
 
 class Placement(NamedTuple):
-    """Where one block should be and is."""
+    """The nodes that should hold a block (`owners`) and those that do (`holders`)."""
 
     cid: CID
     kind: str
@@ -224,24 +227,24 @@ class Placement(NamedTuple):
 
 
 class Explanation(NamedTuple):
-    """What the placements of all blocks of a root add up to."""
+    """A summary of the placement of all blocks of a root."""
 
     cid: CID
     blocks: int
     bytes: int
     wanted: int
-    """Copies that each block should have."""
+    """Replicas that each block should have."""
     fewest: int
     below_wanted: int
     lost: int
-    """Blocks that no member which answered has."""
+    """Blocks that no responding member has."""
     asked: int
     unreachable: list[str]
     advice: str
 
 
 class ReadEnd(NamedTuple):
-    """The end of a READ."""
+    """The final response to READ."""
 
     cid: CID
     size: int
@@ -249,16 +252,16 @@ class ReadEnd(NamedTuple):
 
 
 class FetchEnd(NamedTuple):
-    """The end of a FETCH."""
+    """The final response to FETCH."""
 
     cid: CID
     size: int
     kept_bytes: int
-    """Bytes that were there already, and right."""
+    """Bytes that were already present and correct."""
 
 
 class ExportEnd(NamedTuple):
-    """The end of an EXPORT."""
+    """The final response to EXPORT."""
 
     cid: CID
     blocks: int
@@ -277,18 +280,18 @@ class _Peer(NamedTuple):
     incarnation: int
     version: str
     last_seen: float | None
-    """Wall clock in seconds."""
+    """Unix time in seconds."""
     rtt_ms: float | None
     clock_ahead_s: float = 0.0
     error: str = ""
-    """What went wrong with it last, while that makes it less trusted."""
+    """The last error from this member, for as long as it makes the member less trusted."""
 
 
 class Peer(Grown, _Peer):
     """A member of the cluster."""
 
     free: int | None = None
-    """Bytes that it may still store."""
+    """Bytes that the member can still store."""
 
 
 class _Removed(NamedTuple):
@@ -297,36 +300,36 @@ class _Removed(NamedTuple):
 
 
 class Removed(Grown, _Removed):
-    """A pin that was removed. Nothing else is known of an object, and of what an older node removed."""
+    """A removed pin. For an object, and from an older node, only `cid` and `name` are set."""
 
     size: int | None = None
     created: float | None = None
-    """When it was stored: wall clock in seconds."""
+    """When it was stored, as Unix time in seconds."""
     until: float | None = None
-    """So long `restore` can bring it back; None, too, for what was not removed, but would be."""
+    """The time until which `restore` can recover it. Also None in a dry run."""
 
 
 class Unpinned(NamedTuple):
-    """The answer to UNPIN."""
+    """The response to UNPIN."""
 
     removed: list[Removed]
 
 
 class Restored(NamedTuple):
-    """A pin that was removed and is there again."""
+    """A removed pin that was restored."""
 
     cid: CID
     name: str
 
 
 class Repinned(NamedTuple):
-    """The answer to RESTORE."""
+    """The response to RESTORE."""
 
     restored: list[Restored]
 
 
 class ImportedRoot(NamedTuple):
-    """A root of a CAR that was imported."""
+    """A root of an imported CAR."""
 
     cid: CID
     name: str
@@ -336,14 +339,14 @@ class ImportedRoot(NamedTuple):
 
 
 class Imported(NamedTuple):
-    """The receipt of an import."""
+    """The result of a CAR import."""
 
     roots: list[ImportedRoot]
     blocks: int
     new_blocks: int
     new_bytes: int
     replicas: int
-    """Durable copies of the rarest block below the roots."""
+    """The lowest number of durable replicas of any block below the roots."""
 
 
 readable(globals())

@@ -1,6 +1,6 @@
-"""What callers of the library give it: an argument of another type than the signature says is a UsageError.
+"""Checks the arguments of client methods against their type annotations, and raises UsageError on a mismatch.
 
-Whatever is true or false will do for a bool, and numbers of other libraries for numbers.
+Any value is accepted for a bool, and numeric types of other libraries are accepted for numbers.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _CALLED = {
 
 
 def checks_arguments(cls: C) -> C:
-    """Have all public methods of a class compare what they are given with their signature."""
+    """Decorate a class so that its public methods check the types of their arguments."""
     for name, method in list(vars(cls).items()):
         if isinstance(method, types.FunctionType) and (name == "__init__" or not name.startswith("_")):
             setattr(cls, name, _checked(method))
@@ -52,7 +52,7 @@ def _checked(method: types.FunctionType) -> Callable[..., Any]:
 
 @functools.cache
 def _allowed(method: types.FunctionType) -> dict[str, list[Any]]:
-    """The types that each argument may have."""
+    """Return the allowed types of each parameter."""
     hints = {name: hint for name, hint in method.__annotations__.items() if name != "return"}
     found = typing.get_type_hints(types.SimpleNamespace(__annotations__=hints), method.__globals__)
     return {name: [typing.get_origin(one) or one for one in _members(hint)] for name, hint in found.items()}
@@ -75,7 +75,7 @@ def _check(method: types.FunctionType, name: str, value: Any, allowed: list[Any]
 def _is_one(value: Any, wanted: Any) -> bool:
     if wanted is bool:
         return True
-    if wanted is typing.IO:  # any object that reads or writes will do
+    if wanted is typing.IO:  # accept any file-like object
         return hasattr(value, "read") or hasattr(value, "write")
     if wanted is int:
         return isinstance(value, numbers.Integral) and not isinstance(value, bool)
@@ -83,9 +83,9 @@ def _is_one(value: Any, wanted: Any) -> bool:
 
 
 def ref_text(ref: Ref) -> str:
-    """A REF as nodes take it, without the byte-order mark of a file that it was in.
+    """Normalize a REF for the node, stripping a byte-order mark copied from a file.
 
-    A line that sha256sum printed is the SHA-256 in it; its digits alone may be a name.
+    A line of sha256sum output becomes `sha256:HEX`. Bare hex digits are left alone, because they may be a name.
     """
     text = str(ref).lstrip("\ufeff")
     if len(text) > 64:

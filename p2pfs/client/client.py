@@ -1,4 +1,4 @@
-"""The blocking client: what the command line does, for anyone's Python program."""
+"""The blocking `Client` class, which gives Python programs the operations of the command line."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from p2pfs.client.api.store import StoreApi
 
 
 class Client(StoreApi, GetApi, NamesApi, AdminApi, RecoveryApi):
-    """A p2pfs node, reached over its control socket or by HOST:PORT.
+    """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 
-    Every method raises children of `p2pfs.errors.P2pfsError` only. A REF is a CID (object or text), CID/path, a pin's
-    name, `sha256:HEX`, `ipfs://CID`, or the link of something encrypted, whose key never leaves this process. Safe to
-    use from several threads, and by a process that forks; importing it loads neither gevent nor ssl.
+    Methods raise only subclasses of `p2pfs.errors.P2pfsError`. A REF is a CID (object or text), CID/path, a pin's name,
+    `sha256:HEX`, `ipfs://CID`, or a link to encrypted content, whose key never leaves this process. The client is
+    thread-safe and fork-safe, and importing it loads neither gevent nor ssl.
 
         with Client() as client:
             stored = client.store("model.bin")

@@ -1,4 +1,4 @@
-"""What the facts of all nodes mean: what is wrong, where, and what to do about it. For `doctor`, and any program."""
+"""Turns the nodes' diagnostics into findings with advice, for `doctor` and other programs."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from p2pfs.core.protocol import wire
 from p2pfs.units import format_duration, format_size
 
 CLOCK_S = 10.0
-"""As the alert has it. From a minute on nothing is collected."""
+"""The same clock skew as in the alert rule. From one minute of skew, garbage collection stops."""
 LATE_S = 0.5
 SLOW_WRITE_S = 1.0
 LOW_FILES = 1024
-"""Open files that stores of small files need (docs/OPERATIONS.md, Sizing)."""
+"""Open files needed to store many small files (docs/OPERATIONS.md, Sizing)."""
 LOW_SHARE = 0.1
 LOW_INODES = 10_000
 LOW_MEMORY_BYTES = 128 * 1024 * 1024
@@ -26,20 +26,20 @@ REMOTE = {"nfs", "nfs4", "cifs", "smb3", "9p", "fuse.sshfs", "ceph", "glusterfs"
 
 
 class Finding(NamedTuple):
-    """One thing that somebody should know."""
+    """A problem or notice, with advice."""
 
     node: str
-    """Its name; empty: it is about several."""
+    """The node's name, or empty if the finding concerns several nodes."""
     what: str
     do: str
     is_wrong: bool = True
-    """False: good to know, and right as it is; or it cannot be known."""
+    """False if the finding is only informational, or the state cannot be determined."""
 
 
 def read_facts(line: bytes) -> Facts:
-    """What a member said of itself, as the node that was asked passed it on. Nonsense of one spoils not all.
+    """Parse one member's relayed diagnostics. Invalid data becomes that member's `error` instead of failing them all.
 
-    Raises ProtocolError when it is not even told whose it is.
+    Raises ProtocolError if the line does not even identify the member.
     """
     try:
         return parse_line(Facts, line)
@@ -50,7 +50,7 @@ def read_facts(line: bytes) -> Facts:
 
 
 def findings(nodes: Sequence[Facts]) -> list[Finding]:
-    """What is wrong first. `nodes` as `Client.facts` gives them: the one that was asked is the first."""
+    """Return all findings, problems first. `nodes` comes from `Client.facts`, with the connected node first."""
     found = [*_of_clocks(nodes), *_of_settings(nodes), *_of_ways(nodes), *_of_versions(nodes)]
     for node in nodes:
         found += _of_one(node)
@@ -61,7 +61,7 @@ def _of_clocks(nodes: Sequence[Facts]) -> Iterator[Finding]:
     known = sorted((node.clock_ahead_s, node.name) for node in nodes if node.clock_ahead_s is not None)
     if not known:
         return
-    # The one that was asked may be the wrong one: most nodes are right.
+    # Compare with the median, because the connected node's own clock may be the wrong one.
     middle = known[(len(known) - 1) // 2][0]
     for ahead_s, name in known:
         off_s = ahead_s - middle
@@ -86,7 +86,7 @@ def _of_settings(nodes: Sequence[Facts]) -> Iterator[Finding]:
 
 
 def _of_ways(nodes: Sequence[Facts]) -> Iterator[Finding]:
-    """Both directions: each node says whom it reaches. Whom nobody reaches, `_of_one` tells of."""
+    """Check connectivity in both directions. `_of_one` reports silent nodes that no peer can reach."""
     silent = {node.id for node in nodes if node.error or node.state == "dead"}
     ways = [(way, node.name) for node in nodes for way in node.reach or []]
     reached = {way.id for way, _ in ways if not way.error}

@@ -1,10 +1,12 @@
-"""How an answer gets another field, while programs that unpack it go on: by name only, as `os.stat_result` has some.
+"""Adds fields to response tuples without breaking programs that unpack them.
 
-    class _Removed(NamedTuple):             what there is to unpack: as it was
+New fields are accessible only by name, like some fields of `os.stat_result`:
+
+    class _Removed(NamedTuple):             # the original fields, which can be unpacked
         cid: CID
         name: str
 
-    class Removed(Grown, _Removed):         what came later: with a default, for nodes that do not say it
+    class Removed(Grown, _Removed):         # later fields, with defaults for nodes that omit them
         size: int | None = None
 """
 
@@ -16,10 +18,10 @@ from typing import Any, Self
 
 
 class Grown(tuple[Any, ...]):
-    """Before a NamedTuple among the bases. Two are equal when their tuples are."""
+    """A mixin for extra fields; list it before the NamedTuple base. Equality ignores the extra fields."""
 
     def __new__(cls, /, *values: Any, **named: Any) -> Self:
-        """As the NamedTuple; later fields by their names."""
+        """Take the NamedTuple's arguments, and the extra fields as keywords."""
         fields = cls._fields  # type: ignore[attr-defined]  # the NamedTuple's
         later = {name: named.pop(name) for name in _names(cls) if name in named and name not in fields}
         made = super().__new__(cls, *values, **named)
@@ -40,5 +42,5 @@ class Grown(tuple[Any, ...]):
 
 @functools.cache
 def _names(shape: type[Grown]) -> list[str]:
-    """Of all fields; those of the tuple are the first."""
+    """Return the names of all fields, those of the tuple first."""
     return list(typing.get_type_hints(shape))

@@ -1,4 +1,4 @@
-"""GRANT: a folder for `--tls-dir`. The key is made here and stays here; the node signs."""
+"""Creates client credentials for `--tls-dir` with GRANT. The key stays local, and the node signs the certificate."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from p2pfs.core.protocol import wire
 
 
 def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:
-    """Make `folder` with ca.pem, cert.pem and key.pem, complete or not at all; only its owner can read it.
+    """Create a private `folder` with ca.pem, cert.pem and key.pem. On failure it is removed again.
 
-    Raises Refused when it exists, NotFound when the folder that it should lie in does not, and what GRANT raises.
+    Raises Refused if it exists, NotFound if its parent does not, and the errors of GRANT.
     """
-    from p2pfs.net import certificates  # here: other commands do without `cryptography`
+    from p2pfs.net import certificates  # imported late: other commands do not need `cryptography`
 
     with local_errors(folder):
         if os.path.lexists(folder):

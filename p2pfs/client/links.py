@@ -1,4 +1,4 @@
-"""What a link means: its root's key, and what its path leads to. The one place that knows links and nodes both."""
+"""Resolves links to encrypted content: derives the root key and maps the link's path to what the nodes store."""
 
 from __future__ import annotations
 
@@ -27,33 +27,33 @@ if TYPE_CHECKING:
 
 
 class Target(NamedTuple):
-    """What a link leads to."""
+    """The file, directory or symbolic link that a link resolves to."""
 
     link: Link
     type: str
     held: str
-    """What nodes call it: of a file its own sealed stream, of others the root."""
+    """The REF that nodes know: a file's own ciphertext, otherwise the root."""
     key: bytes
-    """Of a file's stream; of others the root's."""
+    """A file's own key, otherwise the root key."""
     size: int | None = None
-    """Plain bytes of a file, where a directory says so."""
+    """A file's plaintext size, if the directory index gives it."""
     symlink: str | None = None
-    """Where a symbolic link points."""
+    """Target of a symbolic link."""
     kept: Preserved = NOTHING
 
 
 class Sealed:
-    """Answers for links what `Client` answers for other REFs."""
+    """Implements the `Client` operations for a link to encrypted content."""
 
     def __init__(self, calls: Calls, secrets: Secrets, ref: str, deadline: Deadline) -> None:
-        """Raises UsageError for a REF that is no link."""
+        """Raises UsageError if the REF is not a link."""
         self.link = Link.parse(ref)
         self._calls = calls
         self._secrets = secrets
         self._deadline = deadline
 
     def held(self) -> str:
-        """What nodes call it. Raises UsageError for what they do not know: a directory or link inside another."""
+        """Return the REF of the ciphertext. Raises UsageError for a nested directory or symlink, which has none."""
         if not self.link.path:
             return str(self.link.cid)
         target = self._target()
@@ -64,14 +64,14 @@ class Sealed:
         return target.held
 
     def file(self) -> SealedFile:
-        """The file that it is. Raises UsageError for what is none."""
+        """Return the encrypted file. Raises UsageError if the link does not refer to a file."""
         target = self._target()
         if target.type != "file":
             raise errors.UsageError(f"{self.link.public} is a {target.type}, not a file")
         return self._file(target)
 
     def open_file(self) -> SealedFile:
-        """The same, with its size proved."""
+        """Like `file`, but also authenticate the file's size."""
         file = self.file()
         for _ in decrypt.read(self._calls, file, file.size, 0, self._deadline):
             pass
@@ -81,7 +81,7 @@ class Sealed:
         return decrypt.find_file(self._calls, target.held, target.key, self._deadline, target.size)
 
     def stat(self) -> Stat:
-        """Figures: blocks and bytes are those that the nodes hold, of the whole directory where it has none."""
+        """Return the Stat. `blocks` and `bytes` count ciphertext: the entry's own if it has any, else the root's."""
         target = self._target()
         found = self._stat(target.held)._replace(
             type=target.type, size=None, entries=None, target=target.symlink, sha256=None, **_told(target.kept)
@@ -93,7 +93,7 @@ class Sealed:
         return found
 
     def ls(self) -> Generator[Entry, None, bytes]:
-        """The entries of a directory. Raises UsageError when it is none."""
+        """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
         target = self._target()
         if target.type != "directory":
             raise errors.UsageError(f"{self.link.public} is a {target.type}, not a directory")
@@ -105,14 +105,14 @@ class Sealed:
         return b""
 
     def get(self, path: str | None, force: bool, progress: OnProgress | None) -> str:
-        """Fetch it under a name on this machine, complete or not at all; the path where it is now."""
+        """Download and decrypt the content, publish it atomically, and return its local path."""
         target = self._target()
         found = self._stat(str(self.link.cid))
         named = "/".join((str(self.link.cid), *self.link.path))
         where = download_get.choose_target(named, found, path)
         with local_files.local_errors(target=where):
             local_files.check_target(where, target.type, force)
-            # What is inside a root has no CID of its own: its place is what keeps parts of two things apart.
+            # Entries inside a root have no CID of their own, so the path distinguishes their partial downloads.
             part_key = hashlib.sha256(os.fsencode(named)).hexdigest()
             if target.type == "directory":
                 from p2pfs.client.download.encrypted_dir import SealedFolderGet
@@ -126,7 +126,7 @@ class Sealed:
         return where
 
     def update(self, path: str | None, delete: bool, dry_run: bool, progress: OnProgress | None) -> Updated:
-        """Make a directory that is there equal to it."""
+        """Synchronize a local directory with the encrypted one."""
         from p2pfs.client.download.encrypted_dir import SealedFolderGet
         from p2pfs.client.download.update import SealedFolderUpdate, Updated, is_there
 
@@ -155,7 +155,7 @@ class Sealed:
             os.fsync(fd)
             local_files.publish(part, where, force)
 
-    # --- what a link leads to ------------------------------------------------------------------------
+    # --- link resolution -----------------------------------------------------------------------------
 
     def _stat(self, held: str) -> Stat:
         return parse(Stat, self._calls.object(self._deadline, "STAT", held))
@@ -182,7 +182,7 @@ class Sealed:
         return encrypted_lines.read_rows(self._calls, self.link.cid, key, self._deadline)
 
     def _inside(self) -> Iterator[tuple[int, Row]]:
-        """The rows in the directory that the link leads to."""
+        """Return the index rows inside the directory that the link refers to."""
         rows = self._rows()
         if self.link.path:
             index.find(rows, self.link.path)
@@ -190,5 +190,5 @@ class Sealed:
 
 
 def _told(kept: Preserved) -> dict[str, Any]:
-    """As answers have them."""
+    """Convert attributes to the `mode` and `mtime` fields of a response."""
     return {"mode": kept.mode, "mtime": None if kept.mtime is None else list(kept.mtime)}

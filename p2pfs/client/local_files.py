@@ -1,7 +1,7 @@
-"""Where a `get` puts its files: a hidden part file or folder beside the target, and one step to the final name.
+"""Local file handling for `get`: data goes to a hidden part file or directory, which is then renamed atomically.
 
-A part carries the CID in its name, so an interrupted get of the same thing finds what is there already, and a get of
-something else never mixes with it. It is locked while in use, and it is never followed through a symbolic link.
+The part's name includes the CID, so a repeated get resumes it and a get of other content never uses it. A part is
+locked while in use, and is never opened through a symbolic link.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from p2pfs.core.ipld.cid import CID
 SUFFIX = ".p2pfs-part"
 LOCK_WAIT_S = 3.0
 CID_CHARS = 16
-"""So many last characters of a CID keep the parts of two roots apart."""
+"""Number of trailing CID characters that distinguish the parts of different roots."""
 MAX_NAME_BYTES = 255
 PRIVATE = 0o700
 _PART = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
@@ -35,14 +35,14 @@ ERRNO_CLASSES: dict[int, type[errors.P2pfsError]] = {
 
 
 def local_error(error: OSError, path: str | None = None) -> errors.P2pfsError:
-    """What the system says about a file on this machine, as an error of ours that names the file."""
+    """Convert an OSError to a P2pfsError that names the file."""
     name = path or os.fsdecode(error.filename or "")
     text = (error.strerror or str(error)).lower()
     return ERRNO_CLASSES.get(error.errno or 0, errors.Refused)(f"{name}: {text}" if name else text)
 
 
 def local_path(path: str | os.PathLike[str]) -> str:
-    """The path as text. Raises UsageError for what can be a path on no system."""
+    """Return the path as text. Raises UsageError if it contains a NUL or cannot be encoded."""
     text = os.fsdecode(path)
     with contextlib.suppress(UnicodeEncodeError):
         if b"\0" not in os.fsencode(text):
@@ -52,9 +52,9 @@ def local_path(path: str | os.PathLike[str]) -> str:
 
 @contextlib.contextmanager
 def local_errors(path: str | None = None, target: str | None = None) -> Iterator[None]:
-    """What goes wrong with files on this machine inside the block is raised as an error of ours.
+    """Convert an OSError in the block to a P2pfsError.
 
-    It is about `path`; without one, about the file that the error names, else about what comes to be, the `target`.
+    The message names `path` if given, otherwise the file in the error, otherwise `target`.
     """
     try:
         yield
@@ -63,14 +63,15 @@ def local_errors(path: str | None = None, target: str | None = None) -> Iterator
 
 
 def is_safe_name(name: str) -> bool:
-    """True for a name that stays in its folder, whatever a foreign node or an old pin calls a thing."""
+    """Return whether an untrusted name, from a node or an old pin, stays inside its directory."""
     return name not in ("", ".", "..") and "/" not in name and "\0" not in name
 
 
 def name_for(ref: str, cid: CID, pins: list[str]) -> str:
-    """The file name for what a REF stands for: its last path segment, its pin's name, or its CID.
+    """Choose a local file name for a REF: its last path segment, its pin's name or its CID.
 
-    A pin's name that the user did not write is a stranger's: none that is hidden (`.profile`), or looks like an option.
+    A pin name that the user did not type is untrusted, so it is skipped if it is hidden (`.profile`) or looks like an
+    option.
     """
     named = ref.removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
     is_path_or_pin = "/" in named or named in pins
@@ -85,7 +86,9 @@ def name_for(ref: str, cid: CID, pins: list[str]) -> str:
 
 
 class Sha256:
-    """What a REF says that a whole file has: no block proves it, and any member may have told the catalog."""
+    """Verifies a whole file against a `sha256:` REF. Block hashes do not prove it, and any member can write the
+    catalog.
+    """
 
     def __init__(self, ref: str) -> None:
         self._ref = ref
@@ -94,11 +97,11 @@ class Sha256:
 
     @classmethod
     def named_by(cls, ref: str) -> Sha256 | None:
-        """None: the REF says none."""
+        """Return a verifier, or None if the REF is not a SHA-256."""
         return cls(ref) if ref.startswith("sha256:") else None
 
     def check(self) -> None:
-        """Raise Corrupt when other bytes came."""
+        """Raise Corrupt if the data has a different hash."""
         found = self._hash.hexdigest()
         if self._ref.removeprefix("sha256:").lower() != found:
             raise errors.Corrupt(
@@ -108,7 +111,7 @@ class Sha256:
 
 
 def part_path(target: str, key: str) -> str:
-    """The part beside a target; the same one each time for the same target and key, which is a CID's text."""
+    """Return the path of the part next to a target. It depends only on the target and `key`, a CID as text."""
     folder, name = os.path.split(target)
     tail = f".{key[-CID_CHARS:]}{SUFFIX}"
     room = MAX_NAME_BYTES - 1 - len(tail)
@@ -116,10 +119,10 @@ def part_path(target: str, key: str) -> str:
 
 
 def check_target(target: str, kind: str, force: bool) -> None:
-    """Refuse before anything is transferred what could not be put under its name at the end.
+    """Fail before the transfer if the download could not be published at `target`.
 
-    Raises Refused for an existing target without `force`, for one that is never overwritten, and for a folder that
-    cannot be synced; NotFound when the folder that it should lie in is missing.
+    Raises Refused if the target exists without `force` or can never be overwritten, or if its parent directory cannot
+    be synced. Raises NotFound if the parent is missing.
     """
     folder = os.path.dirname(target) or "."
     if not os.path.isdir(folder):
@@ -142,7 +145,7 @@ def check_target(target: str, kind: str, force: bool) -> None:
 
 
 def check_room(part: str, target: str, size_bytes: int) -> None:
-    """Raise NoSpace when what is to come does not fit beside the target, with what its part has already."""
+    """Raise NoSpace if the download does not fit, allowing for what its part already holds."""
     disk = os.statvfs(os.path.dirname(part) or ".")
     free = (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize
     if disk.f_blocks and size_bytes > free and size_bytes > free + _held_below(part):
@@ -160,7 +163,7 @@ def _held_below(part: str) -> int:
 
 @contextlib.contextmanager
 def named_if_left(part: str) -> Iterator[None]:
-    """What goes wrong inside the block, or is interrupted, names the part that is left, in a note (PEP 678)."""
+    """If the block fails or is interrupted, add a note (PEP 678) that names the remaining part."""
     try:
         yield
     except BaseException as error:
@@ -171,9 +174,9 @@ def named_if_left(part: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def part_file(path: str, is_private: bool = False) -> Iterator[int]:
-    """The descriptor of a part file, locked; it stays for the next try unless nothing came.
+    """Open and lock a part file, and yield its descriptor. Unless it is empty, it is kept for a retry.
 
-    Raises Refused when another process has it, or something else lies there under its name.
+    Raises Refused if another process has locked it, or something else has its name.
     """
     fd = _open_part(path, 0o600 if is_private else 0o666)
     with named_if_left(path):
@@ -206,21 +209,22 @@ def _open_part(path: str, mode: int) -> int:
             if what.st_nlink == 1 and is_at(fd, path):
                 return fd
             if is_at(fd, path):
-                # A get was killed between its last two steps: this inode is the finished file as well.
+                # A get was killed between link() and unlink(), so this inode is also the finished file.
                 os.unlink(path)
         except BaseException:
             os.close(fd)
             raise
-        # Whoever had the lock before us finished and took the file away under its final name.
+        # The previous lock holder finished and moved the file to its final name.
         os.close(fd)
 
 
 def let_in(name: str | bytes, folder: int | None = None) -> None:
-    """Let its owner open what an earlier run made, and gave a mode that keeps even him out; it will get that again."""
+    """Restore the owner's access to an entry that an earlier run gave a restrictive mode. That mode is set again later.
+    """
     try:
         fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
     except OSError:
-        return  # it is the folder that keeps him out
+        return  # the parent directory denies access
     try:
         if not stat.S_ISLNK(os.fstat(fd).st_mode):
             os.chmod(f"/proc/self/fd/{fd}", PRIVATE)
@@ -229,7 +233,7 @@ def let_in(name: str | bytes, folder: int | None = None) -> None:
 
 
 def is_at(fd: int, path: str) -> bool:
-    """True when a path leads to what a descriptor is of."""
+    """Return whether the path and the descriptor refer to the same file."""
     try:
         return os.path.samestat(os.fstat(fd), os.lstat(path))
     except FileNotFoundError:
@@ -237,9 +241,9 @@ def is_at(fd: int, path: str) -> bool:
 
 
 def lock(fd: int, path: str) -> None:
-    """Lock a part until its descriptor is closed. Raises Refused when another process has it.
+    """Lock a part until its descriptor is closed. Raises Refused if another process holds the lock.
 
-    The node has the same descriptor, and with it the lock, until it notices that an interrupted get is gone.
+    The node shares the descriptor, and so keeps the lock until it notices that an interrupted get has exited.
     """
     end = time.monotonic() + LOCK_WAIT_S
     while True:
@@ -255,7 +259,7 @@ def lock(fd: int, path: str) -> None:
 
 
 def publish(part: str, target: str, force: bool) -> None:
-    """Give a complete part its final name, durably. Raises Refused when the name was taken meanwhile."""
+    """Durably rename a complete part to its final name. Raises Refused if the name was taken meanwhile."""
     try:
         if force:
             os.replace(part, target)
@@ -269,7 +273,7 @@ def publish(part: str, target: str, force: bool) -> None:
 
 
 def _rename_to_new(part: str, target: str) -> None:
-    """A rename that overwrites nothing: link() refuses an existing name, where rename() would replace it."""
+    """Rename without overwriting: link() fails on an existing name, whereas rename() would replace it."""
     if not os.path.isdir(part) or os.path.islink(part):
         try:
             os.link(part, target, follow_symlinks=False)
@@ -279,14 +283,14 @@ def _rename_to_new(part: str, target: str) -> None:
         else:
             os.unlink(part)
             return
-    # Folders, and file systems without hard links. rename() of a folder replaces an empty folder at most.
+    # Fallback for directories and file systems without hard links. A directory can replace only an empty directory.
     if os.path.lexists(target):
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), target)
     os.rename(part, target)
 
 
 def sync_folder(path: str) -> None:
-    """Make the names in a folder durable."""
+    """Sync a directory, so that its entries are durable."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(fd)

@@ -1,4 +1,4 @@
-"""Which node a client uses: what was given outranks the environment, and that outranks client.ini."""
+"""Chooses the node that a client connects to. Arguments override the environment, which overrides client.ini."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from p2pfs.client.settings import NodeLocation, Settings, settings_path
 
 
 def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings]) -> NodeLocation:
-    """Node and folder, each from the highest rank that says it; `read` gives client.ini and is called when needed.
+    """Take the node and the TLS directory each from the first source that sets it. `read` loads client.ini on demand.
 
-    Raises UsageError for a cluster that is not in client.ini, or where node and cluster are given in one rank;
+    Raises UsageError if the cluster is not in client.ini, or one source sets both a node and a cluster. Also raises
     ConfigError.
     """
     def of_environment() -> NodeLocation:
@@ -21,7 +21,7 @@ def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings])
         return _either(NodeLocation(node or "", tls_dir or None), cluster, ("$P2PFS_NODE", "$P2PFS_CLUSTER"), read)
 
     def of_settings() -> NodeLocation:
-        # A file that this user may not open (sudo keeps HOME) is somebody else's.
+        # An unreadable file belongs to another user (sudo keeps HOME), so ignore it.
         return read().client if os.access(settings_path(), os.R_OK) else NodeLocation()
 
     found = _either(given, cluster, ("--node", "--cluster"), read)
@@ -34,7 +34,7 @@ def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings])
 
 
 def _either(given: NodeLocation, cluster: str | None, names: tuple[str, str], read: Callable[[], Settings]) -> NodeLocation:
-    """One rank: a node, or the name of a cluster."""
+    """Resolve one source, which gives either a node or a cluster name."""
     if not cluster:
         return given
     if given.node:
@@ -46,6 +46,6 @@ def _either(given: NodeLocation, cluster: str | None, names: tuple[str, str], re
         hint = ini.nearest(cluster, clusters) if clusters else ", nor any other"
         raise errors.UsageError(f"{names[1]}: {settings_path()} has no [cluster {cluster}]{hint}")
     place = clusters[cluster]
-    if not place.node:  # else that of the next rank would be taken, in another cluster
+    if not place.node:  # falling back to the next source would select another cluster
         raise errors.ConfigError(f"{settings_path()}: [cluster {cluster}] says no node")
     return NodeLocation(place.node, given.tls_dir or place.tls_dir)

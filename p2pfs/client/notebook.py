@@ -1,4 +1,4 @@
-"""How answers look in a notebook, and how they become JSON."""
+"""Renders responses in notebooks and converts them to JSON."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from p2pfs.client.parsing import plain
 
 
 def as_json(answer: Any) -> Any:
-    """An answer, or any number of them (`client.pins()`), as what `json.dumps` and `pandas.DataFrame` take."""
+    """Convert a response, or a stream such as `client.pins()`, to data for `json.dumps` or `pandas.DataFrame`."""
     return plain(list(answer) if isinstance(answer, Iterator) else answer)
 
 
 def readable(module: dict[str, Any]) -> None:
-    """Have all named tuples of a module show themselves in notebooks: alone as a table, in lists as text."""
+    """Add notebook rendering to a module's named tuples: a table for a single one, text inside lists."""
     for shape in module.values():
         if isinstance(shape, type) and issubclass(shape, tuple) and shape.__module__ == module["__name__"]:
             shape._repr_html_ = as_table  # type: ignore[attr-defined]
@@ -22,7 +22,7 @@ def readable(module: dict[str, Any]) -> None:
 
 
 def as_table(answer: Any) -> str:
-    """HTML: a row for each field; a list of answers in it is a table with a column for each."""
+    """Render an HTML table with one row per field. A list of responses becomes a nested table."""
     return _table([f"<th>{_escape(name)}</th><td>{_cell(value)}</td>" for name, value in plain(answer).items()])
 
 
@@ -38,7 +38,7 @@ def _cell(value: Any) -> str:
 
 
 def _escape(text: str) -> str:
-    import html  # commands, which show no table, do not wait for it
+    import html  # imported late, so that commands start faster
 
     return html.escape(text)
 
@@ -48,7 +48,7 @@ def _table(rows: list[str]) -> str:
 
 
 def _write(answer: Any, printer: Any, cycle: bool) -> None:
-    """As IPython's pretty printer wants it: `repr`, but with CIDs as people write them, and broken into lines."""
+    """Pretty-print for IPython: like `repr`, but with line breaks and CIDs as text."""
     with printer.group(4, f"{type(answer).__name__}(", ")"):
         for number, (name, value) in enumerate(answer._asdict().items()):
             if number:

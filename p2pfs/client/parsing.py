@@ -1,7 +1,7 @@
-"""The node's JSON as typed values, and back.
+"""Converts between the node's JSON and typed response tuples.
 
-A field that this version does not know is left out, so that a newer node can say more; one that is missing or of
-another type is a ProtocolError, unless its shape has a default for it: that is for fields that older nodes do not have.
+Unknown fields are ignored, so that newer nodes can add some. A field of the wrong type is a ProtocolError. So is a
+missing one, unless it has a default, which marks fields that older nodes omit.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ R = TypeVar("R", bound=tuple[Any, ...])
 
 
 def parse(shape: type[R], row: object) -> R:
-    """A JSON object as a tuple of `answers` or `reports`. Raises ProtocolError for anything else."""
+    """Convert a JSON object to a tuple from `answers` or `reports`. Raises ProtocolError if it does not match."""
     if not isinstance(row, dict):
         raise errors.ProtocolError(f"{shape.__name__}: an object is wanted, not {str(row)[:40]!r}")
     try:
@@ -33,12 +33,12 @@ def parse(shape: type[R], row: object) -> R:
 
 
 def parse_line(shape: type[R], line: bytes) -> R:
-    """One JSON line as such a tuple. Raises ProtocolError."""
+    """Parse one line of JSON into a response tuple. Raises ProtocolError."""
     return parse(shape, wire.parse_json(line, dict))
 
 
 def plain(value: Any) -> Any:
-    """Such a tuple as what JSON can hold: tuples with names become objects, CIDs text."""
+    """Convert a response to JSON-compatible data: named tuples become dicts, and CIDs become text."""
     if isinstance(value, CID):
         return str(value)
     if isinstance(value, list):
@@ -69,7 +69,7 @@ def _converter(hint: Any) -> Callable[[Any], Any]:
         return lambda value: {_text(key): of_value(one) for key, one in _checked(value, (dict,)).items()}
     if hasattr(hint, "_fields"):
         return lambda value: parse(hint, value)
-    if typing.get_origin(hint) is types.UnionType:  # "... | None": the shapes have no other
+    if typing.get_origin(hint) is types.UnionType:  # "... | None" is the only union in responses
         given = _converter(typing.get_args(hint)[0])
         return lambda value: None if value is None else given(value)
     if hint is str:
@@ -79,7 +79,7 @@ def _converter(hint: Any) -> Callable[[Any], Any]:
 
 
 def _text(value: Any) -> Any:
-    # JSON can have half of a character, which nothing can print. Bytes of a file name that are no text can be.
+    # JSON allows lone surrogates, which cannot be printed. Accept only those that escape the bytes of a file name.
     try:
         _checked(value, (str,)).encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
@@ -88,7 +88,7 @@ def _text(value: Any) -> Any:
 
 
 def _checked(value: Any, allowed: tuple[type, ...]) -> Any:
-    # type() and not isinstance(): in Python a bool is an int, in JSON it is none.
+    # Use type(), not isinstance(): a bool is an int in Python but not in JSON.
     if type(value) not in allowed:
         raise TypeError(f"{str(value)[:40]!r} is no {' or '.join(one.__name__ for one in allowed)}")
     return value

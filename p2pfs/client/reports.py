@@ -1,4 +1,4 @@
-"""What a node says about its upkeep, as typed values: STATUS, and the verbs that run its background work now."""
+"""Typed responses about a node's health and maintenance: STATUS and the verbs that trigger background work."""
 
 from __future__ import annotations
 
@@ -12,51 +12,51 @@ from p2pfs.core.raft.group_view import LedgerView
 
 
 class AuditStep(NamedTuple):
-    """How far a pass of the audit is; what a `progress` callback is given."""
+    """The progress of an audit pass, as passed to a `progress` callback."""
 
     phase: str
-    """`walk`, `compare`, `repair` or `collect`; `ask` of `can_stop`, `raise` of `raise_copies`."""
+    """`walk`, `compare`, `repair` or `collect`; `ask` for `can_stop`, and `raise` for `raise_copies`."""
     done: int
-    """Of `total`, in this phase."""
+    """Progress in this phase, out of `total`."""
     total: int
     fetched_bytes: int
-    """Since the node was started."""
+    """Bytes fetched since the node started."""
     left_bytes: int
-    """What is still to be fetched, as far as it is known by now."""
+    """Bytes still to fetch, as far as is known yet."""
 
 
 class Audited(NamedTuple):
-    """What a pass of the audit found and did."""
+    """The result of an audit pass."""
 
     pins: int
     blocks: int
-    """Distinct blocks that the pins want, whichever node they are on."""
+    """Distinct live blocks, on any node."""
     bytes: int
     fetched_blocks: int
     fetched_bytes: int
     given_up_blocks: int
-    """Dropped because others own them and hold them."""
+    """Blocks dropped because they belong on other nodes, which hold them."""
     given_up_bytes: int
     collected_blocks: int
-    """Dropped because no pin wants them."""
+    """Blocks dropped because no pin references them."""
     collected_bytes: int
     missing_blocks: int
-    """What this node should hold and still does not."""
+    """Blocks that this node should hold and still lacks."""
     missing_bytes: int
     unreadable: list[CID]
-    """Roots below which a branch cannot be read."""
+    """Roots that have an unreadable branch block."""
     held_up: str
-    """Why nothing was collected; empty when nothing stood in the way."""
+    """Why garbage collection was blocked, or empty if it was not."""
     seconds: float
     is_done: bool
-    """False when the pass has only begun: then the figures say nothing yet."""
+    """False if the pass has only started, in which case the figures are not meaningful."""
 
 
 class ScrubStep(NamedTuple):
-    """How far a scrub is."""
+    """The progress of a scrub."""
 
     done: int
-    """Shards, of `total`."""
+    """Shards scrubbed, out of `total`."""
     total: int
     blocks: int
     bytes: int
@@ -64,29 +64,29 @@ class ScrubStep(NamedTuple):
 
 
 class Scrubbed(NamedTuple):
-    """What a scrub found."""
+    """The result of a scrub."""
 
     blocks: int
     bytes: int
     bad_blocks: int
-    """Bad copies, all in quarantine now."""
+    """Corrupt replicas, which are now all in quarantine."""
     healed_blocks: int
-    """Those of them that were fetched again."""
+    """Corrupt replicas that were fetched again."""
     seconds: float
     is_done: bool
-    """False when it has only begun."""
+    """False if the scrub has only started."""
 
 
 class Collected(NamedTuple):
-    """What was collected, or in a dry run would be."""
+    """What garbage collection deleted, or would delete in a dry run."""
 
     collected_blocks: int
     collected_bytes: int
     waiting_blocks: int
-    """Unwanted, and not collected: still in their grace, kept for `restore`, or held up."""
+    """Unreferenced blocks that remain: in their grace period, retained for `restore`, or blocked (see `held_up`)."""
     waiting_bytes: int
     held_up: str
-    """Why nothing is collected; empty when nothing stands in the way."""
+    """Why garbage collection is blocked, or empty if it is not."""
     dry_run: bool
 
 
@@ -96,29 +96,29 @@ class _DrainStep(NamedTuple):
 
 
 class DrainStep(Grown, _DrainStep):
-    """What the others still have to take over."""
+    """The data that other nodes still have to take over in a drain."""
 
     waits_for: str = ""
-    """Who lacks it, and why, for people."""
+    """A readable explanation of which nodes lack the data, and why."""
 
 
 class _Drained(NamedTuple):
     is_draining: bool
     is_drained: bool
-    """Nothing is left here that has fewer copies elsewhere than wanted: the node can be stopped."""
+    """Every block here has all its replicas on other nodes, so the node can be stopped."""
     left_blocks: int
     left_bytes: int
 
 
 class Drained(Grown, _Drained):
-    """How far a drain is."""
+    """The state of a drain."""
 
     waits_for: str = ""
-    """As of DrainStep."""
+    """A readable explanation of which nodes lack the remaining data, and why."""
 
 
 class OnlyHere(NamedTuple):
-    """A pin some of whose blocks are on one node alone."""
+    """A pin with blocks that exist only on one node."""
 
     cid: CID
     name: str
@@ -127,112 +127,113 @@ class OnlyHere(NamedTuple):
 
 
 class CanStop(NamedTuple):
-    """Would anything be missed while the node is off?"""
+    """Whether the node can be stopped without making anything unavailable."""
 
     can_stop: bool
     reasons: list[str]
-    """What speaks against it."""
+    """Reasons not to stop the node."""
     remarks: list[str]
-    """What cannot be done meanwhile, and would be no better later."""
+    """What will not work while the node is stopped, however long the operator waits."""
     only_here_blocks: int
-    """Wanted blocks that no other member says to hold."""
+    """Live blocks that no other member reports holding."""
     only_here_bytes: int
     pins: list[OnlyHere]
-    """Some of the pins that want them."""
+    """Some of the pins that reference those blocks."""
 
 
 class Raised(NamedTuple):
-    """Pins that want more copies than before."""
+    """The pins whose replica count was raised."""
 
     pins: int
     replicas: int
 
 
 class Forgotten(NamedTuple):
-    """A member that was struck from the list."""
+    """A member that was removed from the member list."""
 
     id: str
     name: str
 
 
 class Revoked(NamedTuple):
-    """A member or client that gets nothing any more."""
+    """A member or client whose access was revoked."""
 
     id: str
     name: str
-    """Empty for a client, and for a member that is not on the list any more."""
+    """Empty for a client, and for a member that is no longer listed."""
     untold: list[str]
-    """Members that did not confirm to know it; they will, when they meet one that does."""
+    """Members that did not confirm the revocation. They learn of it on contact with a member that knows it."""
 
 
 class Granted(NamedTuple):
-    """Who may use the cluster from now on."""
+    """A client that was granted access to the cluster."""
 
     id: str
-    """The hash of its key: what can be revoked."""
+    """The hash of the client's key, by which it can be revoked."""
     name: str
     role: str
     expires: int
-    """Wall clock in seconds."""
+    """Unix time in seconds."""
     path: str
-    """The folder with its key and certificate."""
+    """The directory with the key and certificate."""
 
 
 class Signed(NamedTuple):
-    """What a node answers to a request for a certificate."""
+    """The response to a certificate signing request."""
 
     id: str
     name: str
     role: str
     expires: int
     certificate: str
-    """PEM, as the next one."""
+    """In PEM format, as is `ca`."""
     ca: str
 
 
 class Invited(NamedTuple):
-    """An invitation for a machine that is to join the cluster."""
+    """An invitation for a machine to join the cluster."""
 
     token: str
-    """One word for `p2pfs-node join`. Who has it can become a member until it expires: a secret."""
+    """The argument for `p2pfs-node join`. It is a secret: anyone who has it can join until it expires."""
     id: str
     expires: int
     """Unix time in seconds."""
     once: bool
-    """It lets one machine in, and no second one."""
+    """Whether the invitation admits only one machine."""
     cluster: str
-    """Fingerprint of the cluster's authority."""
+    """Fingerprint of the cluster's certificate authority."""
     address: str
-    """Where the machine will connect to."""
+    """The address that the joining machine connects to."""
 
 
 class _AccessToken(NamedTuple):
     token: str
-    """One word: `Authorization: Bearer TOKEN`. Who has it has its rights until it expires: a secret."""
+    """The value for `Authorization: Bearer TOKEN`. It is a secret: anyone who has it has its rights until it expires.
+    """
     id: str
-    """What `revoke` takes it back by."""
+    """The ID to pass to `revoke`."""
     role: str
     expires: int
     """Unix time in seconds."""
     url: str
-    """Where this node's HTTP door is; empty while it has none. Other nodes of the cluster take the token, too."""
+    """URL of this node's HTTP gateway, or empty if it is not running. Other nodes also accept the token."""
 
 
 class AccessToken(Grown, _AccessToken):
-    """A token for HTTP."""
+    """A bearer token for the HTTP gateway."""
 
     why_closed: str = ""
-    """Why the node has no HTTP door."""
+    """Why the node's HTTP gateway is not running."""
 
 
 class BucketQuota(NamedTuple):
-    """How much a bucket holds and may hold."""
+    """A bucket's usage and quota."""
 
     name: str
     bytes: int
-    """Of all versions of its objects, and of parts that were uploaded."""
+    """Total size of all object versions and uploaded parts."""
     quota: int
-    """0: as much as there is room for."""
+    """The limit in bytes, or 0 for no limit."""
 
 
 class AccessKey(NamedTuple):
@@ -241,13 +242,13 @@ class AccessKey(NamedTuple):
     access_key: str
     role: str
     bucket: str
-    """The one that it is for; empty: all."""
+    """The bucket that the key is restricted to, or empty for all buckets."""
     created: float
-    """Wall clock in seconds."""
+    """Unix time in seconds."""
 
 
 class NewAccessKey(NamedTuple):
-    """An access key that was made just now, with the secret that signs requests."""
+    """A newly created access key, with the secret that signs requests."""
 
     access_key: str
     secret_key: str
@@ -259,48 +260,48 @@ class NewAccessKey(NamedTuple):
 
 
 class LostPin(NamedTuple):
-    """A pin some of whose blocks no member has any more."""
+    """A pin with blocks that no member has any more."""
 
     cid: CID
     name: str
     blocks: int
-    """How many of them are lost."""
+    """Number of lost blocks."""
     bytes: int
 
 
 class AuditState(NamedTuple):
-    """The audit as `status` shows it."""
+    """The state of the audit, as shown by `status`."""
 
     is_running: bool
     phase: str
     done: int
     total: int
     last_end: float | None
-    """Wall clock in seconds; None before the first pass was through."""
+    """When the last pass ended, as Unix time in seconds. None until the first pass has finished."""
     last_s: float | None
-    """How long that pass took."""
+    """Duration of the last pass."""
     is_current: bool
-    """It has seen the last change of members and pins."""
+    """Whether the audit has seen the latest changes to members and pins."""
     held_up: str
     unreadable: list[CID]
 
 
 class _ScrubState(NamedTuple):
     oldest_s: float | None
-    """No block was verified longer ago than this; None when that is unknown."""
+    """Upper bound on the time since any block was last verified, or None if unknown."""
     period_s: float
     blocks: int
-    """Read since the node was started."""
+    """Blocks read since the node started."""
     bytes: int
     bad_blocks: int
     is_running: bool
 
 
 class ScrubState(Grown, _ScrubState):
-    """The scrub as `status` shows it."""
+    """The state of the scrub, as shown by `status`."""
 
     done: int | None = None
-    """Shards, of `total`, while one that was asked for is under way."""
+    """Shards scrubbed, out of `total`, while a requested scrub is running."""
     total: int | None = None
 
 
@@ -327,11 +328,11 @@ class _Status(NamedTuple):
     buffers_in_use: int
     memory_bytes: int
     left_bytes: int | None = None
-    """What has to be copied or moved still, in the whole cluster."""
+    """Bytes still to be replicated or moved in the whole cluster."""
     time_to_go_s: float | None = None
-    """Until that is done; None when it cannot be known."""
+    """Estimated time until that is done, or None if unknown."""
     health: Figures | None = None
-    """What the audits of all nodes found, added up."""
+    """The combined results of all nodes' audits."""
     lost_pins: list[LostPin] | None = None
     audit: AuditState | None = None
     scrub: ScrubState | None = None
@@ -339,25 +340,25 @@ class _Status(NamedTuple):
 
 
 class Status(Grown, _Status):
-    """Health of node and cluster; docs/MONITORING.md explains each field. Older nodes leave out what has a default."""
+    """The health of the node and the cluster (see docs/MONITORING.md). Older nodes omit fields that have a default."""
 
     scarce_pins: int | None = None
-    """Pins that want fewer copies than `replicas`."""
+    """Pins whose replica count is lower than `replicas`."""
     problems: list[Problem] | None = None
-    """Faults that nodes report of themselves, the worst first. Their texts are among `reasons`, too."""
+    """Faults that nodes report about themselves, worst first. Their messages are also in `reasons`."""
     shortage: str | None = None
-    """That too few nodes are left for `replicas`, and what to do; among `reasons`, too. Empty: there are enough."""
+    """Set, with advice, if too few nodes remain for `replicas`; otherwise empty. It is also in `reasons`."""
     ledger: LedgerView | None = None
     """Leader, voters and lag; None also until the first bucket or access key is created."""
 
 
 class Reach(NamedTuple):
-    """Whether a node could just now talk to another member, by a connection of its own."""
+    """Whether a node could just reach another member over a connection that it opened itself."""
 
     name: str
     id: str
     error: str
-    """Why not; empty: it could."""
+    """Why the member was unreachable, or empty on success."""
 
 
 class _Facts(NamedTuple):
@@ -367,39 +368,39 @@ class _Facts(NamedTuple):
 
 
 class Facts(Grown, _Facts):
-    """What a node runs on and with. None: it did not say, because it is of an older version, or does not answer."""
+    """Diagnostics of one node. A field is None if the node is too old to report it, or did not respond."""
 
     state: str | None = None
-    """As the node that was asked sees it."""
+    """The member's state as seen by the connected node."""
     error: str | None = None
-    """Why no more is known of it."""
+    """Why no further information is available."""
     is_older: bool | None = None
-    """Its version does not know the question; nothing is wrong with it."""
+    """The node's version does not support this request. This is not a fault."""
     clock_ahead_s: float | None = None
-    """Its clock less that of the node that was asked."""
+    """The node's clock minus the connected node's clock."""
     uptime_s: float | None = None
     python: str | None = None
     settings: dict[str, str] | None = None
-    """Options that all nodes should have alike, by `section.key`."""
+    """Options that should be the same on all nodes, by `section.key`."""
     open_files: int | None = None
     max_open_files: int | None = None
     connections: int | None = None
     max_connections: int | None = None
     late_s: float | None = None
-    """How late it came to what was due, at worst, while it was asked: it is short of CPU, or swaps."""
+    """The worst event loop delay during the request. A high value indicates CPU shortage or swapping."""
     memory_bytes: int | None = None
     available_bytes: int | None = None
-    """Memory that its machine has left."""
+    """Available memory on the node's machine."""
     stored_bytes: int | None = None
     free_bytes: int | None = None
     free_files: int | None = None
-    """Inodes that its disk has left; None also where they are not limited."""
+    """Free inodes on the node's disk. Also None if inodes are unlimited."""
     file_system: str | None = None
-    """The type of the data directory's, as `ext4`."""
+    """File system type of the data directory, such as `ext4`."""
     write_s: float | None = None
-    """What it took to make 4 KiB durable there."""
+    """Time taken to write and sync 4 KiB there."""
     disk_fault: str | None = None
-    """Why its disk takes nothing; empty: it does."""
+    """Why the disk rejects writes, or empty if it accepts them."""
     reach: list[Reach] | None = None
 
 

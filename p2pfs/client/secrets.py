@@ -1,4 +1,4 @@
-"""The user's secrets for encryption: the key file, the passphrase. None of them leaves this process."""
+"""Loads the user's encryption secrets, the key file and the passphrase. Neither leaves this process."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Passphrase = str | bytes | Callable[[], str | bytes]
 
 
 class Secrets:
-    """Where a client finds them; they are looked for when they are needed, and once."""
+    """Loads each secret on first use and caches it."""
 
     def __init__(self, key_file: str | os.PathLike[str] | None, passphrase: Passphrase | None) -> None:
         self._key_file = key_file
@@ -29,13 +29,14 @@ class Secrets:
 
     @property
     def settings(self) -> Settings:
-        """client.ini."""
+        """The settings from client.ini."""
         if self._settings is None:
             self._settings = read_settings()
         return self._settings
 
     def kind(self, encrypt: bool | str | None) -> str | None:
-        """Which of KINDS a store asks for; None: it is not to be encrypted. Raises UsageError, ConfigError."""
+        """Return the key source (one of KINDS) for a store, or None for no encryption. Raises UsageError, ConfigError.
+        """
         if encrypt is None:
             encrypt = self.settings.encrypt == "always"
         if encrypt is True:
@@ -45,21 +46,22 @@ class Secrets:
         return encrypt or None
 
     def root_key(self, link: Link) -> bytes:
-        """The key of the root that a link names. Raises what `key_file` and `passphrase` raise."""
+        """Return the root key of a link. Raises what `key_file` and `passphrase` raise."""
         if link.kind == "link":
             return link.value
         from p2pfs.crypt import keys
 
         if link.kind == "key-file":
             return keys.key_of_file(self.key_file(), link.value)
-        # One guess takes half a second and 128 MiB, on purpose; the same link is often used twice in a row.
+        # Cache the last key: derivation deliberately takes half a second and 128 MiB, and links are often reused.
         if self._last is None or self._last[:2] != (link.value, link.log_n):
             key = keys.key_of_passphrase(self.passphrase(), link.value, link.log_n)
             self._last = link.value, link.log_n, key
         return self._last[2]
 
     def key_file(self) -> bytes:
-        """The secret in the key file. Raises UsageError without one, NotFound, Refused for loose permissions."""
+        """Return the key file's secret. Raises UsageError if none is set, NotFound, or Refused for loose permissions.
+        """
         if self._secret is None:
             path = self._key_file or self.settings.key_file
             if path is None:
@@ -71,7 +73,7 @@ class Secrets:
         return self._secret
 
     def passphrase(self) -> bytes:
-        """The passphrase. Raises UsageError without one."""
+        """Return the passphrase. Raises UsageError if there is none."""
         given = self._passphrase() if callable(self._passphrase) else self._passphrase
         if not given or not isinstance(given, (str, bytes)):
             raise errors.UsageError("this takes a passphrase: on a terminal, in a file, or in $P2PFS_PASSPHRASE")
@@ -83,7 +85,8 @@ class Secrets:
 
 
 def read_secret_file(path: str) -> bytes:
-    """What is in a file that only its owner may read. Raises NotFound; Refused when others may, with the remedy."""
+    """Read a file that must be private to its owner. Raises NotFound, or Refused (with the fix) if it is not private.
+    """
     with local_errors(path), open(path, "rb", buffering=0) as file:
         found = os.fstat(file.fileno())
         if stat.S_ISDIR(found.st_mode) or found.st_mode & 0o077 or found.st_uid not in (os.geteuid(), 0):
@@ -97,7 +100,7 @@ def read_secret_file(path: str) -> bytes:
 
 
 def read_key_file(path: str) -> bytes:
-    """The 32 bytes of a key file. Raises NotFound, Refused, UsageError."""
+    """Return the 32-byte secret in a key file. Raises NotFound, Refused, UsageError."""
     from p2pfs.crypt.keys import parse_key_file
 
     try:

@@ -1,4 +1,4 @@
-"""The user's own settings, once for all that he does: client.ini."""
+"""Reads the user's client settings from client.ini."""
 
 from __future__ import annotations
 
@@ -10,52 +10,52 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 
 KINDS = ("link", "key-file", "passphrase", "convergent")
-"""Where the key of what is stored comes from."""
+"""The possible sources of an encryption key."""
 MAX_BYTES = 4096
-"""Of client.ini, and of files with secrets."""
+"""Size limit for client.ini and for secret files."""
 
 
 def settings_path() -> str:
-    """Where client.ini is, if there is one."""
+    """Return the path of client.ini, which need not exist."""
     base = os.environ.get("XDG_CONFIG_HOME", "")
-    home = base if os.path.isabs(base) else os.path.expanduser("~/.config")  # a relative one is invalid, says XDG
+    home = base if os.path.isabs(base) else os.path.expanduser("~/.config")  # XDG says to ignore a relative path
     return os.path.join(home, "p2pfs", "client.ini")
 
 
 class NodeLocation(NamedTuple):
-    """A node, and how it is reached."""
+    """A node's address and the credentials for reaching it."""
 
     node: str = ""
-    """Path of a control socket, or HOST:PORT; empty: not said."""
+    """Path of a control socket, or HOST:PORT. Empty if unset."""
     tls_dir: str | None = None
-    """Folder with the client's certificates, for HOST:PORT."""
+    """Directory with the client's certificates, for HOST:PORT."""
 
 
 class Settings(NamedTuple):
-    """What client.ini says, and the defaults."""
+    """The settings in client.ini, with their defaults."""
 
     encrypt: str = "never"
-    """never, or always."""
+    """Whether stores are encrypted by default: `never` or `always`."""
     key: str = "link"
-    """Where the key comes from when a store is encrypted: link, key-file, passphrase or convergent."""
+    """The key source for encrypted stores: link, key-file, passphrase or convergent."""
     key_file: str | None = None
     """The key file, for storing and reading."""
     preserve: bool = False
-    """Store modes and times, too."""
+    """Whether to store modes and times."""
     client: NodeLocation = NodeLocation()
-    """The node to use."""
+    """The default node."""
     clusters: Mapping[str, NodeLocation] = MappingProxyType({})
-    """Other ones, by the name that the user gave their cluster."""
+    """Other nodes, by the name that the user gave their cluster."""
 
 
 def read_settings(path: str | None = None) -> Settings:
-    """client.ini; without it the defaults. Raises ConfigError for what it should not hold, or cannot be reached."""
+    """Read client.ini, or return the defaults if there is none. Raises ConfigError if it is invalid or inaccessible."""
     path = path or settings_path()
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)
-    except (FileNotFoundError, NotADirectoryError):  # HOME=/dev/null, as some services have it
-        # A volume that is not mounted, say: what it says may be that nothing leaves this machine in plain.
+    except (FileNotFoundError, NotADirectoryError):  # some services set HOME=/dev/null
+        # A dangling symlink (to an unmounted volume, say) is an error: the missing file may require encryption.
         for way in (path, os.path.dirname(path), os.path.dirname(os.path.dirname(path))):
             if os.path.islink(way) and not os.path.exists(way):
                 raise errors.ConfigError(f"{path}: {way} is a symbolic link that leads nowhere") from None
@@ -68,7 +68,7 @@ def read_settings(path: str | None = None) -> Settings:
 
 
 def _parse(data: bytes, path: str) -> Settings:
-    from p2pfs import ini  # here, as few users have the file
+    from p2pfs import ini  # imported late, since few users have the file
 
     def local(text: str) -> str | None:
         return ini.read_path(text) if text else None
@@ -84,7 +84,7 @@ def _parse(data: bytes, path: str) -> Settings:
         except errors.UsageError as error:
             raise errors.ConfigError(f"{setting.place}: {key}: {error}") from None
     clusters = {
-        section.removeprefix("cluster ").strip('"'): NodeLocation(**values)  # [cluster "work"], as git would have it
+        section.removeprefix("cluster ").strip('"'): NodeLocation(**values)  # also accept git's [cluster "work"]
         for section, values in found.items() if section.startswith("cluster ")
     }
     return Settings(**found.get("store", {}), client=NodeLocation(**found.get("client", {})), clusters=clusters)

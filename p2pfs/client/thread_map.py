@@ -1,4 +1,4 @@
-"""Jobs of one segment each, done by a few threads, their results in order. They read and encrypt without the GIL."""
+"""Runs per-segment jobs in a few threads and yields the results in order. The jobs read and encrypt without the GIL."""
 
 from __future__ import annotations
 
@@ -12,21 +12,21 @@ from p2pfs.crypt.segments import SEGMENT_BYTES
 
 THREADS = min(4, os.cpu_count() or 1)
 AHEAD = 2
-"""Results that wait for their turn, beside those in work."""
+"""Finished results that may be buffered, in addition to the running jobs."""
 
 Job = Callable[[memoryview], memoryview]
-"""Does its work in a buffer of SEGMENT_BYTES, and returns the part of it that counts."""
+"""Takes a buffer of SEGMENT_BYTES and returns the slice that holds its result."""
 
 
 def in_order(jobs: Iterable[Job], threads: int = THREADS) -> Iterator[memoryview]:
-    """What the jobs return, in their order; each is valid until the next is asked for.
+    """Yield the jobs' results in order. Each result is valid until the next iteration.
 
-    Memory: threads + AHEAD buffers. Leaving the iterator early waits for the jobs in work, and for no other.
+    Uses threads + AHEAD buffers. Closing the iterator early waits only for the running jobs.
     """
     source = iter(jobs)
     first = list(itertools.islice(source, 2))
     if len(first) < 2 or threads < 2:
-        # A single segment, which is most files: no thread is worth it.
+        # Most files have a single segment, which does not justify a thread.
         out = memoryview(bytearray(SEGMENT_BYTES if len(first) > 1 else 0))
         for job in itertools.chain(first, source):
             yield job(out or memoryview(bytearray(SEGMENT_BYTES)))

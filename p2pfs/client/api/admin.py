@@ -1,4 +1,4 @@
-"""The part of a client that looks after nodes, and after who may use them."""
+"""Client methods for cluster administration and access control."""
 
 from __future__ import annotations
 
@@ -41,30 +41,30 @@ from p2pfs.crypt import is_link
 
 @checks_arguments
 class AdminApi(ClientBase):
-    """Members, their work, and the keys, tokens and certificates that they take."""
+    """Manages members, background work, access keys, tokens and certificates."""
 
     def transfers(self) -> list[Transfer]:
-        """The stores and gets that run on this node now, the oldest first."""
+        """Return the stores and gets in progress on this node, oldest first."""
         rows = self._calls.object(self._deadline(), "TRANSFERS")
         return parse(_Transfers, rows).transfers
 
     def peers(self) -> list[Peer]:
-        """Every member of the cluster, this node among them."""
+        """Return all members of the cluster, including this node."""
         return list(self._calls.rows(self._deadline(), Peer, "PEERS"))
 
     def status(self) -> Status:
-        """Health of node and cluster as docs/MONITORING.md explains it."""
+        """Return the health of the node and the cluster. See docs/MONITORING.md."""
         return parse(Status, self._calls.object(self._deadline(), "STATUS"))
 
     def metrics(self) -> str:
-        """The node's metrics in Prometheus text format; docs/MONITORING.md explains each."""
+        """Return the node's metrics in the Prometheus text format. See docs/MONITORING.md."""
         with self._calls.pool.connection(self._deadline()) as connection:
             return connection.request("METRICS").decode("utf-8")
 
     def facts(self) -> list[Facts]:
-        """What each node runs on and with, the one that is asked first; takes some seconds.
+        """Collect diagnostics from every node, the connected node first. This takes a few seconds.
 
-        Raises UnknownVerb when that one is of an older version. `p2pfs.client.diagnosis` judges them.
+        Raises UnknownVerb if the connected node is too old. `p2pfs.client.diagnosis` interprets the result.
         """
         from p2pfs.client.diagnosis import read_facts
 
@@ -72,68 +72,67 @@ class AdminApi(ClientBase):
         others = [read_facts(line) for part in parts for line in part.splitlines()]
         return [parse_line(Facts, parts.end), *others]
 
-    # --- look after the cluster ----------------------------------------------------------------------
-    # The work is the node's: it goes on when who waits for it does not.
+    # Maintenance runs on the node, and continues if the client stops waiting.
 
     def audit(self, *, wait: bool = False, progress: Callable[[AuditStep], None] | None = None) -> Audited:
-        """Have the node compare the catalog with its disk now: fetch what is missing, give up what is others'.
+        """Start an audit: the node fetches its missing blocks and drops those that belong on other nodes.
 
-        Returns at once, or with `wait` when a pass that began after the request is through.
+        Returns immediately or, with `wait`, when a pass that began after the request has finished.
         """
         return self._calls.work(self._deadline(), "AUDIT", {"wait": bool(wait)}, AuditStep, progress, Audited)
 
     def scrub(self, *, wait: bool = False, progress: Callable[[ScrubStep], None] | None = None) -> Scrubbed:
-        """Have the node re-read and re-hash all its blocks now. Returns at once, or with `wait` when all are."""
+        """Start a scrub, which rereads and rehashes all of the node's blocks. With `wait`, return when it is done."""
         return self._calls.work(self._deadline(), "SCRUB", {"wait": bool(wait)}, ScrubStep, progress, Scrubbed)
 
     def gc(self, *, dry_run: bool = False, progress: Callable[[AuditStep], None] | None = None) -> Collected:
-        """Have the node drop the blocks that no pin wants and whose grace is over; with `dry_run` only count them."""
+        """Delete the node's unreferenced blocks whose grace period has ended. With `dry_run`, only count them."""
         return self._calls.work(self._deadline(), "GC", {"dry_run": bool(dry_run)}, AuditStep, progress, Collected)
 
     def drain(
         self, *, wait: bool = False, cancel: bool = False, progress: Callable[[DrainStep], None] | None = None
     ) -> Drained:
-        """Have the node give its shards to the others, for good; `cancel` takes them back.
+        """Move the node's shards to the other nodes permanently. `cancel` reverses the drain.
 
-        Returns at once, or with `wait` when nothing is left here that the others lack. Raises TooFewNodes or Refused
-        when the others cannot hold it.
+        Returns immediately or, with `wait`, when the other nodes have everything. Raises TooFewNodes or Refused if they
+        cannot hold the data.
         """
         return self._calls.work(
             self._deadline(), "DRAIN", {"wait": bool(wait), "cancel": bool(cancel)}, DrainStep, progress, Drained
         )
 
     def can_stop(self, *, progress: Callable[[AuditStep], None] | None = None) -> CanStop:
-        """Would anything be missed while the node is off? It asks the others about every wanted block that it has."""
+        """Check whether the node can be stopped safely. It asks its peers about every live block that it holds."""
         return self._calls.work(self._deadline(), "CANSTOP", {}, AuditStep, progress, CanStop)
 
     def raise_copies(
         self, ref: str | None = None, *, replicas: int | None = None,
         progress: Callable[[AuditStep], None] | None = None,
     ) -> Raised:
-        """Have a pin, or all, want as many copies as the cluster's setting says now, or `replicas`; never fewer.
+        """Raise the replica count of a pin, or of all pins, to `replicas` or the cluster's current setting.
 
-        Returns when that is known; the audits make the copies.
+        The count is never lowered. Returns once the change is recorded; audits then create the replicas.
         """
         options = {"ref": ref, "replicas": replicas}
         given = {name: value for name, value in options.items() if value is not None}
         return self._calls.work(self._deadline(), "RAISE", given, AuditStep, progress, Raised)
 
     def forget(self, member: str) -> Forgotten:
-        """Strike a dead member, by name or id, for good. Raises NotFound, and Refused for one that lives."""
+        """Permanently remove a dead member, by name or ID. Raises NotFound, and Refused if the member is alive."""
         return parse(Forgotten, self._calls.object(self._deadline(), "FORGET", _no_link(member)))
 
     def revoke(self, who: str) -> Revoked:
-        """Refuse a member, by name or id and alive or not, or a client by its id: on every node, and for good.
+        """Permanently ban a member (by name or ID, alive or not) or a client (by ID) on every node.
 
-        Who knows the cluster's secret can come back under another id: replace it. Raises NotFound, Refused.
+        Anyone who knows the cluster secret can rejoin under another ID, so rotate it. Raises NotFound, Refused.
         """
         return parse(Revoked, self._calls.object(self._deadline(), "REVOKE", _no_link(who)))
 
     def grant(self, name: str, path: str | os.PathLike[str], *, role: str, expires_s: float) -> Granted:
-        """Make a folder for `tls_dir`: a key of a client with a role (read, store or admin), and a certificate.
+        """Create a directory for `tls_dir` with a client key and a certificate for a role (read, store or admin).
 
-        The key is made here and does not leave `path`. Raises Refused when that exists, and when the authority is the
-        operator's own; UsageError; Forbidden.
+        The key is generated locally and never leaves `path`. Raises Refused if `path` exists or the cluster uses the
+        operator's own certificate authority; also UsageError, Forbidden.
         """
         from p2pfs.client import grant as client_grant
 
@@ -141,26 +140,26 @@ class AdminApi(ClientBase):
         return client_grant.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
 
     def invite(self, *, lasts_s: float = 3600.0, once: bool = False) -> Invited:
-        """Have the node open an invitation, for as many machines as come in that time, or for `once` only.
+        """Create an invitation that admits any number of machines for `lasts_s` seconds, or just one with `once`.
 
-        Raises Refused when the node has no cluster secret.
+        Raises Refused if the node has no cluster secret.
         """
         options = wire.dump_json({"lasts_s": _finite(lasts_s), "once": bool(once)})
         return parse_line(Invited, self._calls.body(self._deadline(), "INVITE", options))
 
     def token(self, *, role: str, expires_s: float) -> AccessToken:
-        """Make a token for HTTP with a role (read, store or admin), which all nodes of the cluster take.
+        """Create an HTTP token for a role (read, store or admin) that every node of the cluster accepts.
 
-        One that a client with a certificate makes lasts no longer than that. `revoke` takes it back by its id. Raises
-        Forbidden for a role with more rights than one's own, UsageError.
+        If the caller uses a certificate, the token does not outlast it. `revoke` invalidates a token by its ID. Raises
+        Forbidden if the role has more rights than the caller; also UsageError.
         """
         wishes = wire.dump_json({"role": role, "seconds": int(_finite(expires_s))})
         return parse_line(AccessToken, self._calls.body(self._deadline(), "TOKEN", wishes))
 
     def bucket_quota(self, bucket: str, quota: int | None = None) -> BucketQuota:
-        """How much a bucket may hold; with `quota` (bytes, 0 for no limit) from now on. At the control socket only.
+        """Return a bucket's usage and quota, after setting the quota if given (in bytes; 0 means no limit).
 
-        What is there stays, however much it is. Raises NotFound, Forbidden.
+        Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
         def ask(**wish: Any) -> dict[str, Any]:
             return wire.parse_json(self._calls.body(self._deadline(), "ROWS", wire.dump_json(wish)), dict)
@@ -174,28 +173,27 @@ class AdminApi(ClientBase):
             value["quota"] = quota
             changed = wire.dump_json({key: it for key, it in value.items() if it != 0}).decode()
             change = {"rows": [[*place, changed]], "seen": [[*place, row[4]]], "empty": []}
-            self._calls.body(self._deadline(), "CHANGE", wire.dump_json(change))  # if others did not: look again
+            self._calls.body(self._deadline(), "CHANGE", wire.dump_json(change))  # applies only if the row is unchanged
         raise errors.NotFound(f"there is no bucket {bucket!r}")
 
     def new_access_key(
         self, *, role: str = "store", bucket: str | None = None, access_key: str | None = None,
         secret_key: str | None = None,
     ) -> NewAccessKey:
-        """Make an access key for S3 clients, for one bucket or all, which every node of the cluster takes.
+        """Create an S3 access key for one bucket or all buckets. Every node of the cluster accepts it.
 
-        Key and secret are random where they are not given. Raises Refused when there is such a key; UsageError,
-        Forbidden.
+        The key and the secret are random unless given. Raises Refused if the key exists; also UsageError, Forbidden.
         """
         wish = {"do": "new", "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key}
         return parse_line(NewAccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(wish)))
 
     def access_keys(self) -> list[AccessKey]:
-        """The access keys that there are, without their secrets."""
+        """Return all access keys, without their secrets."""
         answer = self._calls.body(self._deadline(), "KEYS", wire.dump_json({"do": "list"}))
         return parse_line(_AccessKeys, answer).keys
 
     def remove_access_key(self, access_key: str) -> AccessKey:
-        """Have no node take an access key any more. Raises NotFound."""
+        """Remove an access key from all nodes. Raises NotFound."""
         wish = {"do": "remove", "access_key": access_key}
         return parse_line(AccessKey, self._calls.body(self._deadline(), "KEYS", wire.dump_json(wish)))
 

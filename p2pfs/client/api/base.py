@@ -1,4 +1,4 @@
-"""What all parts of a client share: the way to its node, the user's secrets, the time that an operation has."""
+"""State shared by all client methods: the connection pool, the user's secrets and the timeout."""
 
 from __future__ import annotations
 
@@ -23,18 +23,22 @@ if TYPE_CHECKING:
 
 @checks_arguments
 class ClientBase:
-    """A node, reached over its control socket or by HOST:PORT."""
+    """A client of one node, reached over its control socket or at HOST:PORT."""
 
     def __init__(
         self, address: str | os.PathLike[str] | None = None, *, tls_dir: str | os.PathLike[str] | None = None,
         timeout_s: float | None = None, key_file: str | os.PathLike[str] | None = None,
         passphrase: Passphrase | None = None, cluster: str | None = None,
     ) -> None:
-        """`address`: path of a control socket or HOST:PORT (with `tls_dir`); or `cluster`: as client.ini calls one.
-        Without them as $P2PFS_NODE or $P2PFS_CLUSTER, and $P2PFS_TLS_DIR, say, else client.ini, else the default data
-        directory's socket. `timeout_s` limits each operation as a whole; without it one may last as long as it
-        advances, and ends after 60 s of silence. `key_file` and `passphrase` (text, bytes, or what gives it when it is
-        needed) are for encrypted content whose key is not in its link. Nothing is connected yet.
+        """Configure the client. No connection is opened yet.
+
+        `address` is the path of a control socket, or HOST:PORT (with `tls_dir`). Alternatively, `cluster` names a
+        cluster in client.ini. The defaults come from $P2PFS_NODE or $P2PFS_CLUSTER and $P2PFS_TLS_DIR, then from
+        client.ini, then from the socket in the default data directory.
+
+        `timeout_s` limits each operation as a whole. Without it, an operation runs as long as it makes progress, and
+        fails after 60 s of silence. `key_file` and `passphrase` (text, bytes or a function called on demand) are for
+        encrypted content whose link does not contain the key.
         """
         self.timeout_s = timeout_s
         self._secrets = Secrets(key_file, passphrase)
@@ -54,7 +58,7 @@ class ClientBase:
 
     @property
     def address(self) -> str:
-        """Where the node is."""
+        """The node's socket path or HOST:PORT."""
         return self._calls.pool.address
 
     def _sealed(self, link: str) -> Sealed:
@@ -63,7 +67,7 @@ class ClientBase:
         return Sealed(self._calls, self._secrets, link, self._deadline())
 
     def _held(self, ref: Ref) -> str:
-        """What nodes call what a REF means: of a link they get no more than that."""
+        """Return the REF to send to the node. An encrypted link becomes the REF of its ciphertext, without the key."""
         ref = ref_text(ref)
         return self._sealed(ref).held() if is_link(ref) else ref
 

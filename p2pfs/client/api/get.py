@@ -1,4 +1,4 @@
-"""The part of a client that gives content back."""
+"""Client methods that download content."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BUFFER_BYTES = 128 * 1024
 
 @checks_arguments
 class GetApi(ClientBase):
-    """Files and directories on their way out, verified."""
+    """Downloads and verifies files and directories."""
 
     @overload
     def get(
@@ -44,15 +44,15 @@ class GetApi(ClientBase):
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: bool = False, delete: bool = False, dry_run: bool = False,
     ) -> Path | Updated:
-        """Fetch a file or directory, verified; returns where it is now.
+        """Download and verify a file or directory, and return its local path.
 
-        It appears under its name complete or not at all. An interrupted get leaves a hidden part beside it, and the
-        next one continues from that. `path`: the new name, or an existing folder to put it into; by default the current
-        folder. Raises Refused when the target exists (`force` overwrites a file), before anything is fetched. A pipe or
-        device is written to, as `read` gives the bytes.
+        The target appears atomically. An interrupted get leaves a hidden partial download next to it, which the next
+        get resumes. `path` is the new name, or an existing directory to download into (by default the current one). If
+        the target exists, Refused is raised before any transfer; `force` overwrites a file. A pipe or device is written
+        to in place, with the bytes from `read`.
 
-        `update`: make the directory `path`, which may be there, equal; only what differs is fetched, and each file is
-        old or new at any moment. What is only there stays, but with `delete`. `dry_run` only says what would be done.
+        `update` synchronizes the directory `path`, which may exist. Only differences are fetched, and each file is
+        replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes.
         """
         from pathlib import Path
 
@@ -83,10 +83,10 @@ class GetApi(ClientBase):
             return download_get.update(self._calls, ref, path, delete, dry_run, self._deadline(), progress)
 
     def open(self, ref: Ref) -> io.BufferedReader:
-        """A stored file as a seekable binary file object; only the ranges that are read are fetched.
+        """Open a stored file as a seekable binary file object that fetches only the ranges that are read.
 
-        A name is resolved once: what it means later does not matter to an open file. A `sha256:HEX` is believed to be
-        what the catalog says; `get` and `read` look.
+        A name is resolved once, so later changes do not affect the open file. For `sha256:HEX` the catalog is trusted,
+        whereas `get` and `read` verify the hash.
         """
         from p2pfs.client.download.remote_file import RemoteFile
 
@@ -103,11 +103,11 @@ class GetApi(ClientBase):
         return io.BufferedReader(raw, BUFFER_BYTES)
 
     def read(self, ref: Ref, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
-        """The bytes of a file from `offset` on, `length` of them or all, in pieces of at most 1 MiB, verified.
+        """Yield `length` verified bytes of a file from `offset` (by default all the rest), in chunks of at most 1 MiB.
 
-        All of a `sha256:HEX` has that hash, or Corrupt is raised at the end; of a part of it, nobody can know. Nothing
-        is asked before the first piece is. A reader who stops early costs a connection, no more. Raises
-        UsageError for a range that begins before the file, or has less than no bytes.
+        A full read of `sha256:HEX` raises Corrupt at the end if the hash differs; a partial read cannot check it. The
+        request is sent on the first iteration. Stopping early only closes one connection. Raises UsageError for a
+        negative offset or length.
         """
         if offset < 0 or (length is not None and length < 0):
             raise errors.UsageError(f"offset {offset}, length {length}: both are 0 or more; no length is all the rest")
@@ -135,10 +135,9 @@ class GetApi(ClientBase):
         self, ref: Ref, file: str | os.PathLike[str] | IO[bytes], *, force: bool = False,
         progress: OnProgress | None = None,
     ) -> int:
-        """Write a REF and all below it as a CARv1 to a path or a binary file object; returns the number of blocks.
+        """Write the DAG of a REF as a CARv1 to a path or binary file object, and return the number of blocks.
 
-        A path appears complete or not at all. Raises Refused when it exists (`force` overwrites a file), before
-        anything is transferred.
+        A path appears atomically. If it exists, Refused is raised before any transfer; `force` overwrites a file.
         """
         from p2pfs.client.download import export_car as download_export_car
 

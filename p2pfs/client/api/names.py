@@ -1,4 +1,4 @@
-"""The part of a client that knows what is stored, and what it is called."""
+"""Client methods that list, inspect, remove and restore stored content."""
 
 from __future__ import annotations
 
@@ -33,23 +33,23 @@ from p2pfs.core.protocol import wire
 from p2pfs.crypt import is_link
 
 FIRST_PAGE, PAGE = 100, 1000
-"""Rows that are asked for at once: who looks at a long list sees its beginning without waiting."""
+"""Rows per request. The first page is small, so that a long listing starts to appear immediately."""
 Row = TypeVar("Row", bound=tuple[Any, ...])
 
 
 def is_pattern(ref: str) -> bool:
-    """May it be a shell's pattern, if it is no name?"""
+    """Return whether the REF contains glob characters."""
     return not {*"*?["}.isdisjoint(ref)
 
 
 @checks_arguments
 class NamesApi(ClientBase):
-    """Pins, versions, directories, buckets."""
+    """Operations on pins, versions, directories and buckets."""
 
     def ls(self, ref: Ref) -> Answers[Entry, bytes]:
-        """The entries of a directory, as they come. Raises UsageError when it is none.
+        """Stream the entries of a directory. Raises UsageError if the REF is not a directory.
 
-        `s3://BUCKET/PREFIX`: the objects whose keys begin so, by their whole keys.
+        For `s3://BUCKET/PREFIX`, list the objects with that prefix under their full keys.
         """
         ref = ref_text(ref)
         if ref == SCHEME:
@@ -59,22 +59,25 @@ class NamesApi(ClientBase):
         return self._calls.rows(self._deadline(), Entry, "LIST", ref)
 
     def buckets(self) -> Answers[Bucket, bytes]:
-        """All buckets by name, as they come."""
+        """Stream all buckets, ordered by name."""
         return self._calls.rows(self._deadline(), Bucket, "LIST", SCHEME)
 
     def pins(self, *, pattern: str | None = None) -> Answers[PinRow, Any]:
-        """All pins, newest first, as they come; with a shell's `pattern` those whose names it fits."""
+        """Stream all pins, or those whose names match the glob `pattern`, newest first."""
         if pattern is None:
             return self._calls.rows(self._deadline(), PinRow, "PINS")
         return Answers(self._pages(PinRow, {"pattern": pattern}))
 
     def names(self, *, pattern: str | None = None) -> Answers[Listed, None]:
-        """Each name once, by its newest version, the newest first, as they come; what has no name, too."""
+        """Stream the newest version of each name, and all unnamed pins, newest first."""
         return Answers(self._pages(Listed, {"newest": True, "pattern": pattern}))
 
     def complete(self, start: str) -> list[str]:
-        """Names that begin so: up to a thousand, and the last one. What these all begin with, all names do."""
-        # An older node knows the pattern alone, and answers with pins.
+        """Return up to a thousand names that begin with `start`, plus the last such name.
+
+        The common prefix of the result is therefore that of all matching names.
+        """
+        # An older node understands only `pattern`, and responds with pins.
         wish = {"limit": PAGE, "begins": start, "newest": True, "pattern": f"{glob.escape(start)}*"}
         answer = wire.parse_json(self._calls.body(self._deadline(), "PAGE", wire.dump_json(wish)), dict)
         names, pins = answer.get("names"), answer.get("pins", [])
@@ -85,12 +88,12 @@ class NamesApi(ClientBase):
         return names
 
     def history(self, name: str) -> Answers[Listed, None]:
-        """The versions of a name, newest first; then those that were removed and can be restored. Raises NotFound."""
+        """Stream the versions of a name, newest first, then its restorable removed versions. Raises NotFound."""
         def source() -> Generator[Listed, None, None]:
             is_any = False
             for wish in ({"name": name}, {"name": name, "removed": True}):
                 for row in self._pages(Listed, wish):
-                    if (row.until is not None) == ("removed" in wish):  # older nodes know no removed ones
+                    if (row.until is not None) == ("removed" in wish):  # older nodes ignore "removed"
                         is_any = True
                         yield row
             if not is_any:
@@ -99,10 +102,10 @@ class NamesApi(ClientBase):
         return Answers(source())
 
     def removed(self, *, pattern: str | None = None) -> Answers[Listed, None]:
-        """The names that are gone and can be restored, as they come, what was removed last first.
+        """Stream the removed names that can be restored, most recently removed first.
 
-        Each by the version that `restore` brings back first; with a shell's `pattern` those that it fits. Objects in
-        buckets are not among them.
+        Each row is the version that `restore` would recover first. `pattern` filters the names by a glob. Objects in
+        buckets are not included.
         """
         return Answers(self._removed({"pattern": pattern}))
 
@@ -113,7 +116,7 @@ class NamesApi(ClientBase):
             yield row
 
     def _pages(self, shape: type[Row], wish: dict[str, Any]) -> Generator[Row, None, None]:
-        """The rows of PAGE, one page after the other."""
+        """Yield the rows of successive PAGE requests."""
         deadline, after, limit = self._deadline(), None, FIRST_PAGE
         while True:
             body = wire.dump_json({"limit": limit, "after": after, **wish})
@@ -130,38 +133,37 @@ class NamesApi(ClientBase):
             limit = PAGE
 
     def versions(self, name: str) -> Answers[Version, bytes]:
-        """The pins of one name, newest first, as they come, with what each shares with the one before it.
+        """Stream the pins of a name, newest first, with the data that each shares with its predecessor.
 
         Raises NotFound.
         """
         return self._calls.rows(self._deadline(), Version, "VERSIONS", name)
 
     def stat(self, ref: Ref) -> Stat:
-        """Figures of a root, or of something inside it."""
+        """Return information about a root or a path inside it."""
         ref = ref_text(ref)
         if is_link(ref):
             return self._sealed(ref).stat()
         return parse(Stat, self._calls.object(self._deadline(), "STAT", ref))
 
     def room(self) -> Room:
-        """How much is used and free in the cluster, and what removed files still hold."""
+        """Return the cluster's used and free space, and the space still taken by removed files."""
         try:
             return parse(Room, self._calls.object(self._deadline(), "ROOM", "cluster"))
         except errors.UnknownVerb:
             raise errors.UnknownVerb("the node is of an older version without ROOM; upgrade it") from None
 
     def explain(self, ref: Ref) -> Answers[Placement, Explanation]:
-        """Where each block should be and is: iterate over the placements; `.end` is what they add up to."""
+        """Stream the intended and actual placement of each block. `.end` is the summary."""
         return self._calls.explain(self._deadline(), self._held(ref))
 
     def remove(
         self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False
     ) -> list[Removed]:
-        """Remove a name with all its versions, all pins of a CID, or an object; of a name the newest version is first.
+        """Remove all versions of a name (returned newest first), all pins of a CID, or an object.
 
-        All but the `keep_last` newest versions, and only those that were stored at least `older_than_s` ago. With
-        `patterns` a REF that nothing is called may be a shell's pattern: `logs/*` are all names that begin so.
-        Raises NotFound.
+        The `keep_last` newest versions are kept, and so are those stored less than `older_than_s` ago. With `patterns`,
+        a REF that matches no name is tried as a glob, such as `logs/*`. Raises NotFound.
         """
         held = self._held(ref)
         if not (keep_last or older_than_s or dry_run):
@@ -177,7 +179,7 @@ class NamesApi(ClientBase):
         return list(self._rows(Removed, "REMOVE", wish))
 
     def _rows(self, shape: type[Row], verb: str, wish: dict[str, Any]) -> Iterator[Row]:
-        """The JSON lines of a verb that takes its options as JSON."""
+        """Send a request with JSON options and yield its JSON lines as `shape`."""
         try:
             for part in self._calls.stream(self._deadline(), verb, body=wire.dump_json(wish)):
                 yield from (parse_line(shape, line) for line in part.splitlines())
@@ -185,18 +187,18 @@ class NamesApi(ClientBase):
             raise errors.UnknownVerb(f"the node is of an older version without {verb}; upgrade it") from None
 
     def snapshot(self, bucket: str) -> Snapshot:
-        """Pin all that is in a bucket now as a directory, called `BUCKET@DATE`; nothing is copied.
+        """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.
 
-        Raises NotFound, and Refused where a key cannot be a path.
+        Raises NotFound, and Refused if a key is not a valid path.
         """
         return self._calls.parts(self._deadline(), Snapshot, "SNAPSHOT", bucket).end
 
     def restore(self, ref: Ref, *, dry_run: bool = False, patterns: bool = False) -> list[Restored]:
-        """Undo `remove`, as long as the blocks are kept; what has too few copies is copied.
+        """Undo `remove` while the blocks still exist, and replicate those that are under-replicated.
 
-        Of a name the newest removed version. With `patterns` a REF that nothing was called may be a shell's pattern for
-        names that are gone, see `removed`. Raises NotFound when blocks are not kept, after all other names are back, or
-        when nothing was removed; and TooFewNodes.
+        For a name, the newest removed version is restored. With `patterns`, a REF that matches no name is tried as a
+        glob over removed names (see `removed`). Raises NotFound if nothing was removed or blocks are gone, the latter
+        only after all other names are restored. Also raises TooFewNodes.
         """
         held, deadline = self._held(ref), self._deadline()
         try:
@@ -214,7 +216,7 @@ class NamesApi(ClientBase):
         for row in gone:
             try:
                 back += self._restore(deadline, row.name)
-            except errors.NotFound as error:  # this one's blocks are gone; those of the others may be there
+            except errors.NotFound as error:  # its blocks are gone, but other names may still be restorable
                 lost.append(error)
         if lost:
             raise errors.NotFound(f"{len(back)} of {len(gone)} names are back; the first of the others: {lost[0]}")

@@ -1,4 +1,4 @@
-"""The part of a client that backs up buckets, restores them, and settles what happened to their ledger."""
+"""Client methods that back up and restore buckets, and resolve conflicts in the ledger."""
 
 from __future__ import annotations
 
@@ -18,17 +18,18 @@ from p2pfs.core.protocol import wire
 
 @checks_arguments
 class RecoveryApi(ClientBase):
-    """All of it needs the role admin. A `scope` is `s3://BUCKET` or `s3://BUCKET/PREFIX`."""
+    """Backup and recovery, which need the admin role. A `scope` is `s3://BUCKET` or `s3://BUCKET/PREFIX`."""
 
     def export_buckets(
         self, path: str | os.PathLike[str], *, content: bool = True, keep: int | None = None, verify: bool = False,
         report: OnRow | None = None, progress: OnProgress | None = None,
     ) -> Exported:
-        """Back up buckets, settings, access keys, objects and versions as of one moment, into a folder of its own.
+        """Write a point-in-time backup of buckets, settings, access keys, objects and versions to a directory.
 
-        Only blocks that the folder lacks are copied; with `verify` those that it has are hashed, and replaced if they
-        are damaged. Without `content`, none are. Earlier exports stay, unless `keep` says how many do, with this one.
-        `report` gets each object whose content the cluster cannot give. Raises Refused for a folder of other files.
+        Only blocks that are missing from it are copied. With `verify`, existing blocks are hashed and replaced if
+        corrupt. Without `content`, no blocks are copied. Earlier exports are kept, unless `keep` limits their number
+        (including this one). `report` is called for each object whose content the cluster cannot provide. Raises
+        Refused if the directory contains other files.
         """
         from p2pfs.client.backup import exporter
         from p2pfs.client.backup.directory_layout import BackupFolder
@@ -48,11 +49,12 @@ class RecoveryApi(ClientBase):
         self, path: str | os.PathLike[str], scope: str | None = None, *, force: bool = False,
         report: OnRow | None = None, progress: OnProgress | None = None,
     ) -> Merged:
-        """Merge a backup into the cluster: its folder, one of its dumps, or a stopped node's data directory.
+        """Merge a backup into the cluster. `path` is its directory, one of its dumps or a stopped node's data
+        directory.
 
-        Nothing is deleted, and it can be repeated. Newer objects, and settings that differ, are replaced only with
-        `force`, and become conflicts; locked versions never are. `report` gets the outcome of each row.
-        Raises Corrupt or Malformed, before anything is changed, if the dump is damaged.
+        The import deletes nothing and can be repeated. Newer objects and differing settings are replaced only with
+        `force`, and then become conflicts; locked versions are never replaced. `report` receives the outcome of each
+        row. A damaged dump raises Corrupt or Malformed before anything is changed.
         """
         from p2pfs.client.backup.importer import Importer
         from p2pfs.core.meta.restore import Scope
@@ -62,7 +64,8 @@ class RecoveryApi(ClientBase):
             return Importer(self._calls, self._deadline(), name, report, progress).run(limit, bool(force))
 
     def conflicts(self, scope: str | None = None, *, history: str | None = None) -> Iterator[Conflict]:
-        """Acknowledged changes that only a discarded history of the ledger had, and what a restore displaced."""
+        """Stream acknowledged changes that exist only in a discarded ledger history, and rows displaced by a restore.
+        """
         return (parse(Conflict, row) for row in self._conflicts("list", scope, history))
 
     def restore_conflicts(
@@ -71,25 +74,25 @@ class RecoveryApi(ClientBase):
     ) -> Merged:
         """Apply conflicts to the buckets. Newer objects are replaced only with `force`; locked versions never are.
 
-        What is replaced or removed becomes a conflict in turn, which is restored only when `history` names it.
+        Replaced or removed rows become conflicts in turn, which are restored only if `history` names them.
         """
         return self._settle("restore", scope, history, bool(force), report)
 
     def discard_conflicts(
         self, scope: str | None = None, *, history: str | None = None, report: OnRow | None = None
     ) -> Merged:
-        """Give conflicts up for good; garbage collection takes their blocks."""
+        """Discard conflicts permanently, so that their blocks are garbage-collected."""
         return self._settle("discard", scope, history, False, report)
 
     def transfer_leader(self, member: str | None = None) -> Leader:
-        """Make a voter, by name or id, the leader of the ledger; without one, any other voter."""
+        """Transfer Raft leadership to a voter given by name or ID, or by default to any other voter."""
         request = wire.dump_json({"member": member or ""})
         return parse_line(Leader, self._calls.body(self._deadline(), "LEADER", request))
 
     def accept_loss(self) -> bool:
-        """Give up lost metadata: buckets open again, and blocks that no row refers to are collected.
+        """Accept the loss of metadata: buckets become available again, and unreferenced blocks are collected.
 
-        False if nothing was lost.
+        Returns False if nothing was lost.
         """
         return parse(_Accepted, self._calls.object(self._deadline(), "ACCEPTLOSS")).accepted
 
@@ -104,7 +107,7 @@ class RecoveryApi(ClientBase):
     def _conflicts(self, do: str, scope: str | None, history: str | None, **more: object) -> Iterator[dict[str, Any]]:
         request = wire.dump_json({"do": do, "scope": scope or "", "history": history or "", **more})
         for part in self._calls.stream(self._deadline(), "CONFLICTS", body=request):
-            if part.endswith(b"\n"):  # the others are progress
+            if part.endswith(b"\n"):  # other parts report progress
                 yield from (wire.parse_json(line, dict) for line in part.splitlines())
 
 

@@ -1,4 +1,4 @@
-"""The part of a client that brings content in."""
+"""Client methods that upload content."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2pfs.core.meta.buckets import SCHEME, split_name
 
 @checks_arguments
 class StoreApi(NamesApi):
-    """Files, directories and streams on their way in."""
+    """Stores files, directories and streams."""
 
     def store(
         self, source: str | os.PathLike[str] | IO[bytes], *, name: str | None = None, replicas: int | None = None,
@@ -27,35 +27,34 @@ class StoreApi(NamesApi):
         strict: bool = True, preserve: bool | None = None, keep: int | None = None, expires_s: float | None = None,
         sha256: bool = True,
     ) -> Stored:
-        """Keep a file, a directory with all below it, or what a binary file object still gives, and pin it.
+        """Store and pin a file, a directory tree or the rest of a binary file object.
 
-        Returns once every block and the pin are durable on as many nodes as the cluster's write_quorum. `name` is the
-        path's last part by default. A file object without a descriptor has to give something at least once a minute.
-        With `dry_run` the receipt says what would be new.
+        Returns once every block and the pin are durable on write_quorum nodes. `name` defaults to the last component of
+        the path. A file object without a descriptor must produce data at least once a minute. With `dry_run`, the
+        result only reports what would be new.
 
-        The name `s3://BUCKET/KEY` makes a file an object of a bucket that is there, and no pin; below `s3://BUCKET/` or
-        another name that ends with a slash it is called as the path's last part. Where there is no such bucket,
-        but pins are called `s3://BUCKET/...` (versions without buckets allowed that), it is a pin's name.
+        The name `s3://BUCKET/KEY` stores a file as an object in an existing bucket instead of pinning it. If the name
+        ends with a slash, the last component of the path is appended. If the bucket does not exist but pins named
+        `s3://BUCKET/...` do (versions without buckets allowed them), the name is used for a pin.
 
-        `exclude`: what to leave out of a directory, in lines as a .gitignore has them; `exclude_from`: text files of
-        such lines. A `.p2pfsignore` in the directory, or in one below it, is one for what is there. With
-        `one_file_system` what is mounted below it is left out.
+        `exclude` gives patterns in .gitignore syntax, and `exclude_from` gives files of such patterns. A `.p2pfsignore`
+        file applies to the directory that contains it. `one_file_system` skips other mounted file systems. With
+        `strict=False`, unreadable entries and files that keep changing are not errors: `Stored.left_out` lists them,
+        and the rest is stored.
 
-        With `strict=False` what cannot be read of a directory is no error, nor are files that are written to:
-        `Stored.left_out` names them, and the rest is stored.
+        `preserve` stores the modes and times of files, directories and symbolic links, which `get` restores. This
+        changes the CIDs. None uses the setting in client.ini.
 
-        `preserve`: keep modes and times, of files, directories and symbolic links; None: as client.ini says. `get` sets
-        them again. CIDs are others then.
+        `keep` retains that many versions of the name: this one and the newest others. `expires_s` removes the pin after
+        that many seconds. With `sha256=False`, a file does not get the name `sha256:HEX`, which requires hashing even
+        its holes.
 
-        `keep`: so many versions of the name stay, this one and the newest of the others. `expires_s`: after so many
-        seconds the pin goes by itself.
+        `encrypt` encrypts the content before it leaves this process (docs/ENCRYPTION.md). Pass True, False, None (use
+        client.ini) or the source of the key: "link" (the link contains it), "key-file", "passphrase" or "convergent".
+        Refer to the content by `Stored.link` afterwards. Its pin is unnamed unless `name` is given.
 
-        With `sha256=False` a file does not get the name `sha256:HEX`, for which its holes are hashed, too.
-
-        `encrypt`: before anything leaves this process (docs/ENCRYPTION.md). True, or where the key comes from: "link"
-        (it is in the link), "key-file", "passphrase", "convergent"; None: as client.ini says, False: not. What to call
-        the content afterwards is `Stored.link`; its pin has no name unless one is given.
-        Raises NotFound, Refused (special file, file that changes meanwhile), NoSpace, TooFewNodes and others.
+        Raises NotFound, Refused (for a special file or one that changes while it is read), NoSpace, TooFewNodes and
+        others.
         """
         from p2pfs.client.upload import send
         from p2pfs.client.upload.exclude import choose
@@ -77,12 +76,13 @@ class StoreApi(NamesApi):
         return send.store(self._calls, source, options, self._deadline(), progress, choice)
 
     def _is_name_of_pin(self, name: str) -> bool:
-        """Only beside such pins: a bucket's name that is mistyped has to stay an error."""
+        """Return whether an `s3://` name means a pin. Such pins must exist, so that a mistyped bucket stays an error.
+        """
         bucket = split_name(name)[0]
         try:
             if bucket in [it.name for it in self.buckets()]:
                 return False
-        except errors.NotFound:  # the node is of a version without buckets
+        except errors.NotFound:  # the node's version has no buckets
             return True
         pattern = f"{SCHEME}{glob.escape(bucket)}*"
         return any(
@@ -100,7 +100,7 @@ class StoreApi(NamesApi):
         if options["keep"] is not None or options["expires_s"] is not None:
             raise errors.UsageError("how long objects stay, and how many versions of them, is a rule of their bucket")
         name = send.object_name(source, name)
-        # A bucket that is not there is told of before anything is sent.
+        # Report a missing bucket before uploading anything.
         next(self._calls.rows(self._deadline(), Entry, "LIST", name), None)
         options |= {"name": "", "pinned": False}
         stored = send.store(self._calls, source, options, self._deadline(), progress)
@@ -112,7 +112,7 @@ class StoreApi(NamesApi):
         self, file: str | os.PathLike[str] | IO[bytes], *, name: str | None = None, replicas: int | None = None,
         progress: OnProgress | None = None,
     ) -> Imported:
-        """Take in the blocks of a CARv1 and pin its roots. Raises Malformed, Corrupt and what `store` raises."""
+        """Import the blocks of a CARv1 and pin its roots. Raises Malformed, Corrupt and what `store` raises."""
         from p2pfs.client.upload import send
 
         return send.import_car(self._calls, file, {"name": name, "replicas": replicas}, self._deadline(), progress)
