@@ -1,9 +1,9 @@
-"""The folder of a backup. It is laid out like a node's data directory, so the same tools read both.
+"""The layout of a backup directory. It matches a node's data directory, so the same tools read both.
 
     ledger.jsonl              the newest export
-    ledger-000001.jsonl       earlier ones; a larger number is later
-    ledger-incomplete.jsonl   the last one from a node that could not vouch for having all rows
-    blocks/abc/abc...         a file for each block, named by its hash
+    ledger-000001.jsonl       earlier exports; higher numbers are newer
+    ledger-incomplete.jsonl   the last export from a node that could not guarantee that it had all rows
+    blocks/abc/abc...         one file per block, named by its hash
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _TEMP = "tmp"
 
 
 def block_name(cid: CID) -> str:
-    """The name of a block's file."""
+    """Return the file name for a block: its hex digest, with a suffix unless the hash is SHA-256."""
     return digest_of(cid.multihash).hex() + _SUFFIXES[code_of(cid.multihash)]
 
 
 class BackupFolder:
-    """Methods raise OSError. Several threads may read and write blocks at once."""
+    """A backup directory. Methods raise OSError. Several threads may read and write blocks concurrently."""
 
     def __init__(self, path: str) -> None:
         self.path = path
@@ -53,7 +53,7 @@ class BackupFolder:
 
     @contextlib.contextmanager
     def writing(self, with_blocks: bool) -> Iterator[int]:
-        """Lock the folder for an export; the descriptor of the new dump. Raises Refused."""
+        """Lock the directory for an export and yield the descriptor of the new dump. Raises Refused."""
         os.makedirs(self.path, local_files.PRIVATE, exist_ok=True)
         self._check_is_backup()
         if self.has_blocks and not with_blocks:
@@ -86,7 +86,7 @@ class BackupFolder:
             os.close(fd)
 
     def _check_is_backup(self) -> None:
-        """Above all it must not be a data directory, whose ledger.jsonl and blocks an export would replace."""
+        """Refuse other directories, especially a data directory, whose ledger.jsonl and blocks would be replaced."""
         ours = (DUMP, NEW_DUMP, INCOMPLETE, BLOCKS, "lock", "lost+found")
         foreign = [name for name in os.listdir(self.path) if name not in ours and not _EARLIER.fullmatch(name)]
         try:
@@ -101,12 +101,12 @@ class BackupFolder:
     # --- dumps ---------------------------------------------------------------------------------------
 
     def earlier_dumps(self) -> list[tuple[int, str]]:
-        """Number and path of each, oldest first."""
+        """Return the number and path of each earlier dump, oldest first."""
         found = filter(None, map(_EARLIER.fullmatch, os.listdir(self.path)))
         return sorted((int(name[1]), os.path.join(self.path, name[0])) for name in found)
 
     def publish(self, is_complete: bool) -> None:
-        """Give the new dump its name, once its blocks are durable. At every moment there is a ledger.jsonl."""
+        """Sync the blocks, then rename the new dump into place. An existing ledger.jsonl is replaced atomically."""
         if self.has_blocks:
             for folder in (*self._block_folders(), self._blocks):
                 local_files.sync_folder(folder)
@@ -130,14 +130,14 @@ class BackupFolder:
         return os.path.join(self._blocks, name[:3], name)
 
     def size_of(self, cid: CID) -> int | None:
-        """None if the block is not there."""
+        """Return the size of a block, or None if it is missing."""
         try:
             return os.stat(self._path_of(cid)).st_size
         except FileNotFoundError:
             return None
 
     def read(self, cid: CID) -> bytes:
-        """A verified block. Raises NotFound, Corrupt."""
+        """Read and verify a block. Raises NotFound, Corrupt."""
         try:
             with open(self._path_of(cid), "rb") as file:
                 data = file.read(MAX_BLOCK_BYTES + 1)
@@ -148,7 +148,7 @@ class BackupFolder:
         return data
 
     def write(self, cid: CID, data: bytes | memoryview) -> None:
-        """Raises Corrupt if the bytes are not that block."""
+        """Write a block. Raises Corrupt if the data does not match the CID."""
         if not matches(cid.multihash, data):
             raise errors.Corrupt(f"the node sent wrong bytes for block {cid}")
         path = self._path_of(cid)
@@ -157,7 +157,7 @@ class BackupFolder:
             file.write(data)
 
     def block_files(self) -> Iterator[os.DirEntry[str]]:
-        """All of them."""
+        """Yield the directory entries of all block files."""
         for folder in self._block_folders():
             with os.scandir(folder) as entries:
                 yield from (entry for entry in entries if _BLOCK.fullmatch(entry.name))
@@ -168,7 +168,7 @@ class BackupFolder:
     @staticmethod
     @contextlib.contextmanager
     def _new_file(path: str, temp_folder: str) -> Iterator[IO[bytes]]:
-        """Mode 0600. It gets its name after the sync, so a file that is there is complete."""
+        """Create a file with mode 0600. It is renamed into place after the sync, so a visible file is complete."""
         fd, temp = tempfile.mkstemp(dir=temp_folder)
         try:
             with open(fd, "wb") as file:

@@ -1,4 +1,7 @@
-"""Reads and verifies a ledger dump: an export, or a node's second copy. Memory is bounded, for rows wait on disk."""
+"""Reads and verifies a ledger dump, which is either an export or a node's journal (its second copy of the ledger).
+
+Rows are buffered on disk, so memory use is bounded.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ _AT = "(bucket, key, kind, version) = (?, ?, ?, ?)"
 
 @contextlib.contextmanager
 def temporary_database() -> Iterator[sqlite3.Connection]:
-    """A private file that SQLite removes by itself. Raises NoSpace."""
+    """Open a private temporary database that SQLite deletes on close. Raises NoSpace."""
     try:
         with contextlib.closing(sqlite3.connect("")) as db:
             yield db
@@ -26,16 +29,16 @@ def temporary_database() -> Iterator[sqlite3.Connection]:
 
 
 class Dump:
-    """The rows as of the last checkpoint."""
+    """The rows of a dump as of its last checkpoint."""
 
     def __init__(self, db: sqlite3.Connection, file: IO[bytes]) -> None:
-        """Reads all of the file. Raises Corrupt, Malformed, and Refused for a later version of the format."""
+        """Read the whole file. Raises Corrupt, Malformed, and Refused for a newer format version."""
         self._db = db
         self._digest = 0
         self.seq = 0
         self.header: dict[str, Any] = ledger_dump.parse_header(file.readline(MAX_LINE_BYTES + 1))
         self.ignored_lines = 0
-        """Behind the last checkpoint of a second copy: the node was writing them."""
+        """Lines after a journal's last checkpoint, which the node was still writing."""
         db.execute(
             "CREATE TABLE rows (bucket, key, kind, version, seq, value, checksum, "
             "PRIMARY KEY (bucket, key, kind, version)) WITHOUT ROWID"
@@ -44,7 +47,7 @@ class Dump:
 
     @property
     def is_export(self) -> bool:
-        """Otherwise it is a node's second copy, to which the node appends."""
+        """True for an export, False for a journal that a node appends to."""
         return self.header.get("source") == "export"
 
     def _read(self, file: IO[bytes]) -> None:
@@ -86,7 +89,7 @@ class Dump:
         self._db.execute("INSERT OR REPLACE INTO rows VALUES (?, ?, ?, ?, ?, ?, ?)", (*place, row.seq, value, checksum))
 
     def rows(self) -> Iterator[Row]:
-        """What an import takes: buckets and access keys, then the versions of each key, newest first."""
+        """Yield the rows to import: buckets and access keys, then the versions of each key, newest first."""
         query = "SELECT kind, bucket, key, version, seq, value FROM rows ORDER BY bucket, key, kind, version"
         for *place, seq, value in self._db.execute(query):
             if not restore.is_transient(place[0]):
@@ -94,7 +97,7 @@ class Dump:
 
 
 def _lines(file: IO[bytes]) -> Iterator[tuple[bytes, bool]]:
-    """Each line, cut behind the limit, and whether it is the last."""
+    """Yield each line, truncated just past the limit, and whether it is the last."""
     line = file.readline(MAX_LINE_BYTES + 1)
     while line:
         rest = line
@@ -107,7 +110,7 @@ def _lines(file: IO[bytes]) -> Iterator[tuple[bytes, bool]]:
 
 @contextlib.contextmanager
 def read_dump(path: str) -> Iterator[Dump]:
-    """A dump whose lines and checkpoints are all verified. Raises Corrupt, Malformed, Refused, OSError."""
+    """Open a dump and verify all its lines and checkpoints. Raises Corrupt, Malformed, Refused, OSError."""
     with temporary_database() as db:
         try:
             with open(path, "rb") as file:

@@ -1,4 +1,4 @@
-"""Writes a backup: the dump, then the blocks that the folder lacks. The dump gets its name last."""
+"""Writes a backup: first the dump, then the missing blocks. The dump is renamed into place last."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from p2pfs.core.protocol import block_batch, wire
 
 THREADS = 4
 MAX_PENDING = 16
-"""Requests for blocks that are queued or running."""
+"""Maximum number of block requests that are queued or running."""
 SMALL_AT_ONCE = 64
 UNREADABLE = (errors.NotFound, errors.Corrupt, errors.Malformed)
 
@@ -35,7 +35,7 @@ def export(
     calls: Calls, deadline: Deadline, folder: BackupFolder, *, content: bool, keep: int | None, verify: bool,
     report: OnRow | None, progress: OnProgress | None,
 ) -> Exported:
-    """See `Client.export_buckets`. Raises OSError, too."""
+    """Implement `Client.export_buckets`. Also raises OSError."""
     with folder.writing(content) as fd:
         with open(fd, "wb", closefd=False) as file:
             file.writelines(calls.stream(deadline, "DUMP"))
@@ -64,11 +64,14 @@ def export(
 
 
 def _why_no_successor(dump: Dump, folder: BackupFolder) -> str:
-    """A timer goes on exporting after a cluster was emptied or set up anew. That must not push the backup out."""
+    """Return why the dump must not supersede the previous one, or "".
+
+    Scheduled exports continue after a cluster is emptied or recreated, and must not rotate out the good backup.
+    """
     try:
         with read_dump(folder.dump) as previous:
             before = _buckets_with_content(previous)
-    except (OSError, errors.P2pfsError):  # there is none, or none that is worth keeping
+    except (OSError, errors.P2pfsError):  # there is no previous dump worth keeping
         return ""
     if before and not before & _buckets_with_content(dump):
         return (
@@ -79,7 +82,7 @@ def _why_no_successor(dump: Dump, folder: BackupFolder) -> str:
 
 
 def _buckets_with_content(dump: Dump) -> set[tuple[str, int]]:
-    """Their names, and when they were created."""
+    """Return the name and creation time of each bucket that has objects."""
     created, filled = {}, set()
     for row in dump.rows():
         if row.place.kind == BUCKET:
@@ -95,7 +98,7 @@ def _visits(load: Load, row: Row) -> Iterator[dag.Visit]:
 
 
 class _Copier:
-    """Fetches the blocks that a folder lacks."""
+    """Fetches the blocks that are missing from a backup directory."""
 
     def __init__(
         self, calls: Calls, deadline: Deadline, folder: BackupFolder, verify: bool, progress: OnProgress | None
@@ -111,7 +114,7 @@ class _Copier:
         self._has_failed = False
 
     def copy(self, dump: Dump) -> Iterator[tuple[Row, str]]:
-        """The rows whose content is incomplete afterwards, each with the reason."""
+        """Copy the blocks, then yield each row whose content is still incomplete, with the reason."""
         threads = ThreadPoolExecutor(THREADS, "p2pfs-export")
         try:
             for cids in self._wanted(dump):
@@ -129,7 +132,7 @@ class _Copier:
                 yield row, f"its content cannot be read from the cluster ({error})"
 
     def _wanted(self, dump: Dump) -> Iterator[list[CID]]:
-        """Leaves, as many at a time as one request takes. Branches are fetched on the way."""
+        """Yield the missing leaves in batches of one request each. Branch blocks are fetched during the walk."""
         small: list[CID] = []
         for row in dump.rows():
             self._deadline.wait_s()
@@ -172,10 +175,10 @@ class _Copier:
             return connection.request("BLOCK", cid)
 
     def _fetch(self, cids: list[CID]) -> list[int]:
-        """In a thread; the sizes of the blocks that were written."""
+        """Fetch and write blocks, and return the sizes of those written. Runs in a worker thread."""
         found: dict[CID, memoryview] = {}
         if len(cids) > 1:
-            with contextlib.suppress(*UNREADABLE):  # then each is asked for by itself
+            with contextlib.suppress(*UNREADABLE):  # fall back to one request per block
                 body = self._calls.body(self._deadline, "READS", block_batch.pack_cids(cids))
                 found = dict(block_batch.unpack(memoryview(body)))
         sizes = []
@@ -202,7 +205,7 @@ class _Copier:
 
 
 def _prune(folder: BackupFolder, keep: int, warnings: list[str]) -> tuple[int, int]:
-    """Remove all but the newest exports, then the blocks that none of these needs; how many exports and bytes."""
+    """Remove old exports, then unreferenced blocks. Return the number of exports and of bytes removed."""
     earlier = [path for _, path in reversed(folder.earlier_dumps())]
     kept, expired = [folder.dump, *earlier[: keep - 1]], earlier[keep - 1 :]
     expired += [folder.incomplete_dump] if os.path.exists(folder.incomplete_dump) else []
@@ -210,7 +213,7 @@ def _prune(folder: BackupFolder, keep: int, warnings: list[str]) -> tuple[int, i
         os.unlink(path)
     if not folder.has_blocks:
         return len(expired), 0
-    sync_folder(folder.path)  # no dump may come back after a power loss, without its blocks
+    sync_folder(folder.path)  # a removed dump must not reappear without its blocks after a power loss
     size = 0
     with temporary_database() as db:
         db.execute("CREATE TABLE needed (name PRIMARY KEY) WITHOUT ROWID")

@@ -1,4 +1,4 @@
-"""Reads a backup into a cluster: rows in batches, and the blocks of those for which the cluster lacks some."""
+"""Imports a backup into a cluster: sends rows in batches, and the blocks of rows whose content is incomplete there."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ class Tally:
 
     def __init__(self, report: OnRow | None) -> None:
         self.history = restore.DISPLACED + os.urandom(4).hex()
-        """For what this run displaces."""
+        """The conflict history for the rows that this run displaces."""
         self._counts: collections.Counter[str] = collections.Counter()
         self._report = report
 
     def add(self, result: RowResult) -> None:
-        """Raises ProtocolError for an unknown outcome."""
+        """Count and report a result. Raises ProtocolError for an unknown outcome."""
         if result.outcome not in restore.OUTCOMES:
             raise errors.ProtocolError(f"the node reports the unknown outcome {result.outcome[:40]!r}")
         self._counts.update({result.outcome: 1, "displaced": result.displaced})
@@ -46,7 +46,7 @@ class Tally:
             self._report(result)
 
     def total(self, ignored_lines: int = 0) -> Merged:
-        """So far."""
+        """Return the counts so far."""
         history = self.history if self._counts["displaced"] else ""
         return Merged(**self._counts, displaced_history=history, ignored_lines=ignored_lines)
 
@@ -67,13 +67,13 @@ class Importer:
         self._sent_bytes = 0
 
     def run(self, scope: Scope, force: bool) -> Merged:
-        """Raises OSError, too."""
+        """Import the rows within `scope`. Also raises OSError."""
         with read_dump(self._path) as dump:
             if scope.bucket:
                 bucket = [row for row in dump.rows() if row.place == RowKey(BUCKET, "", scope.bucket)]
                 if not bucket:
                     raise errors.NotFound(f"{self._path} has no bucket {SCHEME}{scope.bucket}")
-                if scope.prefix:  # the objects need a bucket, but its settings are not what was asked for
+                if scope.prefix:  # create the bucket if necessary, but do not overwrite its settings
                     self._import(bucket, force=False)
             for rows in _batches(row for row in dump.rows() if scope.includes(row.place)):
                 self._import(rows, force)
@@ -104,7 +104,10 @@ class Importer:
         return results
 
     def _send_blocks(self, roots: Iterable[CID]) -> None:
-        """As a CAR without roots, which pins nothing. What the backup lacks, the cluster may have; LOAD will tell."""
+        """Send blocks as a CAR without roots, which pins nothing.
+
+        Blocks missing from the backup are skipped: the cluster may have them, and LOAD reports if it does not.
+        """
         with outgoing(self._calls, "IMPORT", {}, self._deadline, None) as out:
             out.gather("PART", body=car.header([]))
             for root in roots:
@@ -132,7 +135,7 @@ class Importer:
 
 
 class _Unreadable(Exception):
-    """A block of the backup is missing or damaged; not to be confused with an error that the node answers."""
+    """A block of the backup is missing or corrupt. This class distinguishes that from errors returned by the node."""
 
 
 class _Loaded(NamedTuple):

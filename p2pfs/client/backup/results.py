@@ -1,4 +1,4 @@
-"""What exports, imports and the commands for conflicts answer."""
+"""Result types of exports, imports and conflict operations."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 
 class RowResult(NamedTuple):
-    """What became of one bucket, access key, object or version."""
+    """The outcome for one bucket, access key, object or version."""
 
     kind: str
-    """`bucket`, `key` (an access key), `object`, `version`; of conflicts also `upload` and `part`."""
+    """`bucket`, `key` (an access key), `object` or `version`; for conflicts also `upload` or `part`."""
     name: str
     version_id: str
     outcome: str
@@ -23,7 +23,7 @@ OnRow = Callable[[RowResult], None]
 
 
 class Exported(NamedTuple):
-    """An export of all buckets."""
+    """The result of exporting all buckets."""
 
     path: str
     buckets: int
@@ -41,14 +41,14 @@ class Exported(NamedTuple):
 
 
 class Merged(NamedTuple):
-    """An import, or a restore or discard of conflicts: the number of rows by their outcome."""
+    """Row counts by outcome, for an import or for restoring or discarding conflicts."""
 
     restored: int = 0
     replaced: int = 0
-    """Written in the place of something else."""
+    """Written over a different row."""
     removed: int = 0
     unchanged: int = 0
-    """The cluster had it already."""
+    """Already present in the cluster."""
     discarded: int = 0
     kept: int = 0
     """Not written, because the cluster has something newer, locked or different."""
@@ -60,11 +60,11 @@ class Merged(NamedTuple):
     """Rows that were replaced or removed, and are now conflicts of the history `displaced_history`."""
     displaced_history: str = ""
     ignored_lines: int = 0
-    """At the end of a node's second copy, behind its last checkpoint."""
+    """Lines after the last checkpoint of a node's ledger journal."""
 
 
 class Conflict(NamedTuple):
-    """An acknowledged change that only a discarded history had."""
+    """An acknowledged change that exists only in a discarded history."""
 
     history: str
     kind: str
@@ -78,7 +78,7 @@ class Conflict(NamedTuple):
 
 
 class Leader(NamedTuple):
-    """The node that orders changes of buckets."""
+    """The Raft leader, which orders changes to buckets."""
 
     id: str
     name: str

@@ -1,7 +1,7 @@
-"""Changing single files of a directory, each old or new at any moment, from any thread.
+"""Replaces individual files in a directory tree atomically, from any thread.
 
-As in `tree_writer` each way goes name by name from the open directory, so that no name, and no symbolic link that is
-there, leads elsewhere.
+As in `tree_writer`, paths are resolved one component at a time from the open root, so neither a name nor an existing
+symbolic link can escape it.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from p2pfs.core.ipld.directory import show
 from p2pfs.tree import FOLDER
 
 NOT_OURS = (errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY)
-"""What is in the way of one file, and not of the others."""
+"""Errors that affect a single file and need not stop the update."""
 PART = b".p2pfs-update"
-"""How names of files end that are on their way; nobody but an update makes such ones."""
+"""Suffix of temporary files. Only updates create such names."""
 READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _PART = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CREAT | os.O_CLOEXEC
 Names = tuple[bytes, ...]
-"""From the target to a directory in it."""
+"""The path components from the target to a directory inside it."""
 
 
 class Destination(NamedTuple):
-    """A name in the directory, and what is there under it."""
+    """A destination path and the stat result of whatever is currently there."""
 
     folder: Names
     name: bytes
@@ -40,12 +40,12 @@ class Destination(NamedTuple):
 
     @property
     def is_file(self) -> bool:
-        """Something is there that can be compared."""
+        """Whether a regular file exists there to compare with."""
         return self.old is not None and stat.S_ISREG(self.old.st_mode)
 
 
 class Replacer:
-    """Counts what it does. What this user may not change is kept for the end, when all else is done."""
+    """Applies and counts changes. Permission errors are collected and reported after everything else is done."""
 
     def __init__(self, target: str, *, delete: bool, dry_run: bool) -> None:
         self.dry_run = dry_run
@@ -64,12 +64,12 @@ class Replacer:
                 raise
 
     def is_same(self) -> None:
-        """One more stays as it is."""
+        """Count an unchanged entry."""
         with self._guard:
             self.same += 1
 
     def is_other(self, place: Destination) -> None:
-        """One more is new, or another than was there."""
+        """Count a new or changed entry."""
         if self.dry_run and self._delete and place.old is not None and stat.S_ISDIR(place.old.st_mode):
             self.deleted += self.inside(place)
         with self._guard:
@@ -79,7 +79,7 @@ class Replacer:
                 self.changed += 1
 
     def open_old(self, place: Destination) -> int | None:
-        """The file that is there, for comparing; None when there is none that can be read."""
+        """Open the existing file for comparison, or return None if there is no readable file."""
         if not place.is_file:
             return None
         with contextlib.suppress(OSError), self.folder(place.folder) as folder:
@@ -90,7 +90,7 @@ class Replacer:
         return None
 
     def open_part(self, place: Destination, key: str, kept: Preserved) -> int | None:
-        """What is to take its place, with what came of it in an earlier try. None: this user may not change it."""
+        """Open the replacement's part file, keeping data from an earlier attempt. Return None if access is denied."""
         with self.naming((*place.folder, place.name)), self.folder(place.folder) as folder:
             part = part_name(place.name, key)
             is_private = kept.mode is not None or place.is_file
@@ -105,7 +105,7 @@ class Replacer:
         return None
 
     def put_in_place(self, place: Destination, key: str, fd: int, kept: Preserved) -> None:
-        """Give a whole file its name, durably."""
+        """Set the attributes of a complete part file, sync it and rename it into place."""
         if kept.mode is None and place.old is not None and place.is_file:
             kept = kept._replace(mode=place.old.st_mode)
         kept.set_on(fd)
@@ -114,12 +114,12 @@ class Replacer:
             self.replace(place, part_name(place.name, key), folder)
 
     def sync_folder(self, folder: Names) -> None:
-        """Make the names in a directory durable."""
+        """Sync a directory, so that its entries are durable."""
         with self.folder(folder) as fd:
             os.fsync(fd)
 
     def adjust(self, place: Destination, fd: int, kept: Preserved) -> None:
-        """The content is right, and mode or time are not."""
+        """Fix the mode and time of a file whose content is already correct."""
         if not self.dry_run:
             with self.naming((*place.folder, place.name)):
                 kept.set_on(fd)
@@ -129,7 +129,7 @@ class Replacer:
             self.is_other(place)
 
     def replace(self, place: Destination, part: bytes, folder: int) -> None:
-        """Give a part its name, whatever had it. An empty directory goes; one with something in it, with `delete`."""
+        """Rename a part over the destination. A non-empty directory there is removed only with `delete`."""
         if place.old is None and exists(place.name, folder):
             raise errors.Refused(f"{show(self.path(place.folder, place.name))} came into being meanwhile")
         if place.old is not None and stat.S_ISDIR(place.old.st_mode):
@@ -142,7 +142,7 @@ class Replacer:
         self.is_other(place)
 
     def remove(self, place: Destination) -> None:
-        """Remove what is only here, with all that is in it."""
+        """Remove a local-only entry recursively."""
         assert place.old is not None
         with self.naming((*place.folder, place.name)), self.folder(place.folder) as folder:
             with contextlib.suppress(FileNotFoundError):
@@ -153,7 +153,7 @@ class Replacer:
             os.fsync(folder)
 
     def inside(self, place: Destination) -> int:
-        """How many files and links it is."""
+        """Count the files and symbolic links at or below the destination."""
         assert place.old is not None
         if not stat.S_ISDIR(place.old.st_mode):
             return 1
@@ -166,7 +166,7 @@ class Replacer:
 
     @contextlib.contextmanager
     def folder(self, names: Names) -> Iterator[int]:
-        """A directory below the target, opened name by name."""
+        """Open a directory below the target, one component at a time."""
         assert self._root is not None
         fd = os.dup(self._root)
         try:
@@ -179,7 +179,7 @@ class Replacer:
 
     @contextlib.contextmanager
     def naming(self, names: Names) -> Iterator[None]:
-        """What this user may not do is no reason to leave the rest as it is; it is told at the end."""
+        """Record NOT_OURS errors for the final report and continue. Raise other OSErrors with the path."""
         path = show(self.path(names))
         try:
             yield
@@ -191,12 +191,12 @@ class Replacer:
             self.problems.append(f"{path}: {why}")
 
     def path(self, names: Names, *more: bytes) -> bytes:
-        """For messages."""
+        """Return the full path, for messages."""
         return os.path.join(self._target, *names, *more)
 
 
 def part_name(name: bytes, key: str) -> bytes:
-    """The same name each time for the same content, so that an interrupted update is gone on with."""
+    """Return a part file name that depends only on the name and content, so an interrupted update can resume."""
     tail = b"." + key[-local_files.CID_CHARS :].encode() + PART
     return b"." + name[: local_files.MAX_NAME_BYTES - 1 - len(tail)] + tail
 
@@ -206,7 +206,7 @@ def _look(name: str | bytes, folder: int) -> os.stat_result:
 
 
 def exists(name: bytes, folder: int) -> bool:
-    """Is there anything of this name? A link is something."""
+    """Return whether the entry exists, without following symbolic links."""
     with contextlib.suppress(FileNotFoundError):
         _look(name, folder)
         return True

@@ -1,4 +1,4 @@
-"""Modes and times that were stored with --preserve, set on what is made of them here."""
+"""Applies the modes and times stored with --preserve to downloaded files."""
 
 from __future__ import annotations
 
@@ -11,39 +11,39 @@ from typing import NamedTuple
 from p2pfs import errors
 
 PERMISSIONS = 0o777
-"""As tar does for users: set-user-id, set-group-id and sticky would make a stranger's file a program of ours."""
+"""Like tar for ordinary users, drop the setuid, setgid and sticky bits, which are unsafe on untrusted files."""
 MAX_SECONDS = 1 << 62
-"""What the system takes; a file system keeps the nearest time that it has."""
+"""The limit of the system call. File systems clamp a time to their own range."""
 
 
 class Preserved(NamedTuple):
-    """What a row of LIST or STAT says, or the index of an encrypted directory; None where nothing was stored."""
+    """Mode and time from LIST, STAT or an encrypted directory's index. A field is None if it was not stored."""
 
     mode: int | None = None
     mtime: tuple[int, int] | None = None
     """Seconds and nanoseconds."""
 
     def set_on(self, fd: int) -> None:
-        """Give them to an open file or directory; the umask has no say. Durable with its next sync."""
+        """Apply the attributes to an open file or directory, ignoring the umask. The next sync makes them durable."""
         if self.mode is not None:
             os.fchmod(fd, self.mode & PERMISSIONS)
         if self.mtime is not None:
             os.utime(fd, ns=self.times)
 
     def set_on_link(self, name: bytes, folder: int | None) -> None:
-        """Give a symbolic link its time; it has no mode."""
+        """Set the time of a symbolic link, which has no mode."""
         if self.mtime is not None:
             os.utime(name, ns=self.times, dir_fd=folder, follow_symlinks=False)
 
     def is_on(self, found: os.stat_result) -> bool:
-        """Has what is there these already?"""
+        """Return whether a file already has these attributes."""
         return (self.mode is None or stat.S_IMODE(found.st_mode) == self.mode & PERMISSIONS) and (
             self.mtime is None or found.st_mtime_ns == self.times[1]
         )
 
     @property
     def times(self) -> tuple[int, int]:
-        """When it was read, which is now, and changed, as `os.utime` wants them."""
+        """The access time (now) and modification time, for `os.utime`."""
         assert self.mtime is not None
         return time.time_ns(), self.mtime[0] * 10**9 + self.mtime[1]
 
@@ -52,7 +52,7 @@ NOTHING = Preserved()
 
 
 def preserved(row: object) -> Preserved:
-    """Of a JSON object, or of anything with such fields. Raises Malformed."""
+    """Read `mode` and `mtime` from a JSON object or any object with those fields. Raises Malformed."""
     mode, mtime = (
         row.get(name) if isinstance(row, Mapping) else getattr(row, name, None) for name in ("mode", "mtime")
     )

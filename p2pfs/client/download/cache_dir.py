@@ -1,4 +1,4 @@
-"""What may be forgotten at any time, in the user's cache: a file for each folder and kind."""
+"""Manages disposable files in the user's cache directory, one per download directory and kind of data."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ import hashlib
 import os
 
 MAX_BYTES = 256 * 1024 * 1024
-"""Of all that is remembered; what was not used for the longest time is forgotten first."""
+"""Total size of the cache. The least recently used files are evicted first."""
 
 
 def path_for(folder: str, kind: str) -> str:
-    """Where to remember something about a folder."""
+    """Return the path of the cache file for a directory and a kind of data."""
     name = hashlib.sha256(os.fsencode(os.path.realpath(folder))).hexdigest()[:32]
     return os.path.join(_home(), f"{name}.{kind}")
 
 
 def read(path: str, most_bytes: int = -1) -> bytes:
-    """What is remembered; nothing where there is none."""
+    """Return the content of a cache file, or empty bytes if it cannot be read."""
     with contextlib.suppress(OSError), open(path, "rb") as file:
         return file.read(most_bytes)
     return b""
 
 
 def write(path: str, data: bytes | None) -> None:
-    """Remember it for this user alone; None: what is there already. A cache that cannot be written is none."""
+    """Write a private cache file, or only mark it as used if `data` is None. Errors are ignored."""
     folder, part = os.path.dirname(path), f"{path}.{os.getpid()}"
     with contextlib.suppress(OSError):
         if data is None:
@@ -50,4 +50,4 @@ def _home() -> str:
     for home in (os.environ.get("XDG_CACHE_HOME", ""), os.path.expanduser("~/.cache")):
         if os.path.isabs(home):
             return os.path.join(home, "p2pfs", "known")
-    return os.path.join(os.devnull, "known")  # whoever has no home remembers nothing
+    return os.path.join(os.devnull, "known")  # without a home directory, nothing is cached

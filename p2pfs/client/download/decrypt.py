@@ -1,4 +1,4 @@
-"""Reading sealed streams from a node: ranges, files, the index of a directory. Nothing counts before it is proved."""
+"""Reads and decrypts ranges, files and directory indexes from a node. Data is used only once it is authenticated."""
 
 from __future__ import annotations
 
@@ -22,23 +22,24 @@ from p2pfs.crypt.index import Row
 from p2pfs.crypt.segments import HEADER_BYTES, Cipher, Segment
 
 SPOOL_BYTES = 1024 * 1024
-"""So much of an index stays in memory, sealed; more goes to a temporary file without a name."""
+"""Bytes of an encrypted index kept in memory. A larger one spills to an anonymous temporary file."""
 
 FLUSH_BYTES = 64 * 1024 * 1024
-"""As often a file that comes is written to the disk, beside the work: the last sync finds little left then."""
+"""A download is synced in the background at this interval, so the final sync has little left to do."""
 
 
 class SealedFile(NamedTuple):
-    """A sealed stream that a node holds."""
+    """An encrypted file stored on a node."""
 
     cid: CID
     size: int
-    """Plain bytes, as the node says; proved once the last segment was opened."""
+    """Plaintext size according to the node. Decrypting the last segment authenticates it."""
     cipher: Cipher
 
 
 def find_file(calls: Calls, ref: str, key: bytes, deadline: Deadline, size: int | None = None) -> SealedFile:
-    """The sealed file at a node's REF. Raises Corrupt when it is none, or has not the `size` that it should have."""
+    """Look up the encrypted file at a node's REF. Raises Corrupt if it is not one, or does not have the given `size`.
+    """
     parts = calls.parts(deadline, ReadEnd, "READ", ref, 0, HEADER_BYTES)
     header = b"".join(parts)
     end = parts.end
@@ -52,9 +53,9 @@ def read(
     calls: Calls, file: SealedFile, offset: int, length: int | None, deadline: Deadline, fd: int | None = None,
     threads: int = THREADS,
 ) -> Iterator[memoryview]:
-    """The plain bytes of a range, in pieces that are valid until the next is asked for; also put into `fd`.
+    """Yield the plaintext of a range, and also write it to `fd` if given. Each chunk is valid until the next iteration.
 
-    A range at the end or past it opens the last segment: nobody can make a file look shorter. Raises Corrupt.
+    A range at or past the end decrypts the last segment, so truncation is detected. Raises Corrupt.
     """
     stop = file.size if length is None else min(file.size, offset + length)
     first = next(segments.segments(file.size, offset, stop))
@@ -86,14 +87,14 @@ def _open(
 
 
 class Whole:
-    """What a READ answers, in pieces of the lengths that are asked for; most come just so, and are not copied."""
+    """Splits a READ response into chunks of requested lengths. Most parts already fit and are not copied."""
 
     def __init__(self, parts: Answers[bytes, ReadEnd]) -> None:
         self._parts = parts
         self._rest = memoryview(b"")
 
     def take(self, length: int) -> memoryview:
-        """Just so many bytes. Raises ProtocolError when there are fewer."""
+        """Return exactly `length` bytes. Raises ProtocolError if the response is too short."""
         pieces: list[memoryview] = []
         while length:
             if not self._rest:
@@ -106,7 +107,7 @@ class Whole:
         return pieces[0] if len(pieces) == 1 else memoryview(b"".join(pieces))
 
     def end(self) -> None:
-        """Nothing may be left. Raises ProtocolError."""
+        """Raise ProtocolError if any data is left."""
         if self._rest or next(self._parts, None) is not None:
             raise errors.ProtocolError("the node sent more bytes than it has")
 
@@ -114,9 +115,9 @@ class Whole:
 def read_into(
     calls: Calls, file: SealedFile, fd: int, deadline: Deadline, progress: OnProgress | None, threads: int = THREADS
 ) -> None:
-    """Make a descriptor's file equal to the plain content; what is there already and right stays.
+    """Write the plaintext to `fd`, keeping existing data that is already correct.
 
-    After a failure, calling again completes the file.
+    After a failure, calling it again resumes the download.
     """
     done = flushed = 0
     flush: Future[None] | None = None
@@ -129,7 +130,7 @@ def read_into(
             progress(Progress(done, file.size))
 
     try:
-        # Its thread starts with the first flush: a small file has none.
+        # The thread starts with the first flush, so small files never need it.
         with ThreadPoolExecutor(1, "flush") as pool:
             for start, stop in _missing(calls, file, fd, deadline, advance):
                 for piece in read(calls, file, start, stop - start, deadline, fd, threads):
@@ -140,7 +141,7 @@ def read_into(
         _check(flush)
         os.ftruncate(fd, file.size)
     except BaseException as error:
-        # Half a block can be compared with nothing, and what was changed will not come right.
+        # Nothing can be resumed: a partial block cannot be verified, and corrupt content will not decrypt on a retry.
         if file.cid.is_leaf or isinstance(error, errors.Corrupt):
             os.ftruncate(fd, 0)
         raise
@@ -149,12 +150,12 @@ def read_into(
 def _missing(
     calls: Calls, file: SealedFile, fd: int, deadline: Deadline, right: Callable[[int], None]
 ) -> Iterator[tuple[int, int]]:
-    """What has to come; of an empty file that is one range, and proves its size."""
+    """Yield the ranges to fetch. An empty file still yields one range, which authenticates its size."""
     if os.fstat(fd).st_size and file.size:
-        from p2pfs.client.download import resume  # only who goes on needs it
+        from p2pfs.client.download import resume  # only needed to resume
 
         load = resume.loader(calls, deadline)
-        with contextlib.suppress(errors.UnknownVerb):  # of an older node, at the root: nothing came yet
+        with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
             yield from resume.missing(fd, resume.sealed_parts(load, file.cid, file.size, file.cipher), right)
             return
     os.ftruncate(fd, 0)
@@ -162,13 +163,13 @@ def _missing(
 
 
 def _check(flush: Future[None] | None) -> None:
-    """Raises what a flush met: the system tells it once only, so the sync at the end would not."""
+    """Raise a background flush's error. The kernel reports it only once, so the final sync would miss it."""
     if flush is not None:
         flush.result()
 
 
 def open_small(data: memoryview, key: bytes, size: int) -> memoryview:
-    """The plain bytes of a sealed file of one segment. Raises Corrupt."""
+    """Decrypt a file that has a single segment. Raises Corrupt."""
     if len(data) != segments.sealed_size(size):
         raise errors.Corrupt(f"{len(data)} bytes came for an encrypted file of {size}")
     cipher = Cipher(key, bytes(data[:HEADER_BYTES]))
@@ -176,9 +177,9 @@ def open_small(data: memoryview, key: bytes, size: int) -> memoryview:
 
 
 def read_index(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterator[Row]:
-    """The rows of an encrypted directory's index. Raises Corrupt, Malformed, NotFound for a directory that has none.
+    """Yield the rows of an encrypted directory's index. Raises Corrupt, Malformed, and NotFound if it has no index.
 
-    It is fetched at once: a node would not wait while the files of a long one are.
+    The whole index is fetched first, because the node would not wait while the files of a long one are downloaded.
     """
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         for part in calls.parts(deadline, ReadEnd, "READ", f"{root}/{index.NAME}", 0, None):

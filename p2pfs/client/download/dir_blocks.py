@@ -1,7 +1,7 @@
-"""The blocks of directories, asked of a node and verified here.
+"""Fetches directory blocks from a node in batches and verifies them.
 
-A directory of 100,000 names has 30,000 blocks, its shards, and a tree of source code thousands of folders: blocks come
-some at a time, not each by a question.
+A directory of 100,000 entries has 30,000 shard blocks, and a source tree has thousands of directories, so one request
+per block would be too slow.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from p2pfs.core.ipld.multihash import Multihash, matches
 from p2pfs.core.protocol import block_batch
 
 TOGETHER = 32
-"""Blocks that are asked for at once: of full shards, so many fit into a message."""
+"""Blocks per request. This many full shards fit into one message."""
 MAX_AHEAD = 8 * TOGETHER
-"""What came along and is not asked for, as of a file that is there already, gives way to what comes later."""
+"""Maximum number of prefetched blocks. Unused ones, such as those of up-to-date files, are evicted oldest first."""
 
 
 class DirectoryBlocks:
-    """Gives a block, and has some that its parent links to behind it come along: they are wanted next."""
+    """Loads a block and prefetches its following siblings, which a tree walk needs next."""
 
     def __init__(self, calls: Calls, deadline: Deadline) -> None:
         self._calls = calls
         self._deadline = deadline
         self._load = resume.loader(calls, deadline)
         self._ahead: dict[Multihash, bytes] = {}
-        """What came along."""
+        """Prefetched blocks."""
         self._last = b""
-        """The block that was given last: who goes through a tree wants its first child then."""
+        """The block returned last. A tree walk asks for its first child next."""
         self._rows: dict[Multihash, tuple[list[CID], int]] = {}
-        """Where a block stands among its parent's."""
+        """Each block's siblings and its position among them."""
 
     def __call__(self, cid: CID, known: Container[Multihash]) -> bytes:
-        """`known`: blocks that need not come. Raises what `resume.loader` raises."""
+        """Return a block, without prefetching those in `known`. Raises what `resume.loader` raises."""
         if cid.multihash not in self._rows and cid.encode() in self._last:
             children = [branch.child(cid, hash) for hash, _, _ in branch.links_of(cid, self._last)]
             row = [child for child in children if child.codec == DAG_PB and not child.is_identity]
@@ -53,7 +53,7 @@ class DirectoryBlocks:
     def _fetch(self, cids: list[CID]) -> None:
         if len(cids) < 2:
             return
-        # Who asks for a small file gets its block as it is, and these are small, too. What is left out is asked for.
+        # READS returns small files as raw blocks, so request these as such. Omitted blocks are fetched singly later.
         body = block_batch.pack_cids(CID(RAW, cid.multihash) for cid in cids)
         with contextlib.suppress(errors.NotFound, errors.Corrupt, errors.UnknownVerb):
             found = block_batch.unpack(memoryview(self._calls.body(self._deadline, "READS", body)))

@@ -1,6 +1,6 @@
-"""Directories as the last `get` or update of a folder saw them: only what changed since is asked for, and read, again.
+"""Caches the directory blocks seen by the last `get` or update, so that only changed ones are fetched and parsed.
 
-It matters where each question takes a while, and for directories of many thousands of names, which are as many blocks.
+This matters on high-latency connections, and for directories whose many thousands of entries span as many blocks.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.multihash import Multihash, matches
 
 MAX_BYTES = 64 * 1024 * 1024
-"""In memory, and in the user's cache: directories of about half a million names."""
+"""Limit in memory and in the user's cache. It is enough for about half a million entries."""
 _HEAD = b"p2pfs known directories 1\n"
 _CHECK_BYTES = 16
 _SIZES = struct.Struct("<HII")
 _COUNT = struct.Struct("<I")
 
 _Shard = tuple[bytes, bytes]
-"""The entries below it, and the blocks that they were read from."""
+"""The packed entries below a shard, and the blocks that they were read from."""
 
 
 class DirectoryCache:
-    """Gives blocks as a Load does. Of shards of large directories it knows the entries, too."""
+    """A caching `Load` function that also caches the parsed entries of large directories' shards."""
 
     def __init__(self, load: Callable[[CID, Container[Multihash]], bytes], folder: str) -> None:
-        """`load` gives a verified block that is not remembered, and hears which are."""
+        """`load` returns a verified block on a cache miss. Its second argument is the set of cached blocks."""
         self._load = load
         self._path = cache_dir.path_for(folder, "directories")
         self._blocks: dict[bytes, bytes] = {}
         self._shards: dict[bytes, _Shard] = {}
         self._are_unpacked = False
-        """The blocks of shards are among the others: only where something changed they are of use."""
+        """Whether the shards' blocks were added to `_blocks`. They are needed only if something changed."""
         self._bytes = 0
         for name, entries, blocks in _rows(_checked(cache_dir.read(self._path, 2 * MAX_BYTES))):
             if entries:
@@ -52,7 +52,7 @@ class DirectoryCache:
         self._seen_shards: dict[bytes, _Shard] = {}
 
     def __call__(self, cid: CID) -> bytes:
-        """A block above the leaves."""
+        """Return a branch block."""
         name = cid.multihash
         block = self._seen.get(name) or self._find(cid)
         if name not in self._seen and self._has_room(len(block)):
@@ -60,7 +60,7 @@ class DirectoryCache:
         return block
 
     def entries(self, cid: CID) -> Iterator[PBLink]:
-        """What a directory holds, as `dag.entry_links` has it."""
+        """Return a directory's entries, like `dag.entry_links`."""
         return dag.entry_links(self, cid, self._below)
 
     def _below(self, shard: CID, read: Callable[[Load], Iterator[PBLink]]) -> list[PBLink]:
@@ -93,7 +93,7 @@ class DirectoryCache:
         return self._bytes <= MAX_BYTES
 
     def save(self) -> None:
-        """Remember what was seen this time."""
+        """Write the blocks used in this run to the cache."""
         if self._seen.keys() | self._seen_shards.keys() == self._was:
             return cache_dir.write(self._path, None)
         rows = [_row(name, b"", block) for name, block in self._seen.items()]
@@ -102,7 +102,7 @@ class DirectoryCache:
 
 
 def _checked(data: bytes) -> bytes:
-    """What is in a file, if it is whole: entries cannot be verified once they have left their blocks."""
+    """Return a cache file's payload if its checksum matches. Parsed entries cannot be verified by block hashes."""
     start = len(_HEAD) + _CHECK_BYTES
     is_whole = data.startswith(_HEAD) and xxhash.xxh3_128_digest(data[start:]) == data[len(_HEAD) : start]
     return data[start:] if is_whole else b""
@@ -121,7 +121,7 @@ def _rows(data: bytes) -> Iterator[tuple[bytes, bytes, bytes]]:
 
 
 def _pack(entries: list[PBLink]) -> bytes:
-    """Column by column, since a directory of 100,000 names is read in one go."""
+    """Pack entries by column, so that a directory of 100,000 entries can be decoded in bulk."""
     hashes, names, sizes = zip(*entries, strict=True) if entries else ((), (), ())
     lengths = array("I", [len(it) for it in (*hashes, *names)])
     return b"".join((_COUNT.pack(len(entries)), array("Q", sizes).tobytes(), lengths.tobytes(), *hashes, *names))

@@ -1,7 +1,7 @@
-"""`get` of a directory: listed by one thread, its files fetched by a few, all renamed into place at the end.
+"""Downloads a directory: one thread walks it, a few fetch its files, and the result is renamed into place.
 
-The part folder is ours alone (mode 0700), so nobody else puts anything in the way while it fills; what the directory's
-own author may have put in the way is refused by TreeWriter.
+The staging directory is private (mode 0700), so other users cannot interfere with it. TreeWriter rejects malicious
+entries in the stored directory itself.
 """
 
 from __future__ import annotations
@@ -35,54 +35,54 @@ from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
 from p2pfs.core.protocol import block_batch, wire
 
 AT_ONCE = 4
-"""Files fetched at the same time, each over a connection of its own."""
+"""Number of concurrent fetches, each over its own connection."""
 WAITING = 4
-"""Batches of open files that wait for their turn, at most."""
+"""Maximum number of queued batches of open files."""
 BATCH = 64
-"""Small files that are asked for together: so many are open at once."""
+"""Small files per request. All files of a batch are open at the same time."""
 SPOOL_BYTES = 256 * 1024
-"""A listing up to this size is kept in memory, a longer one in a file; there is one for each level of folders."""
+"""A listing larger than this spills from memory to a file. There is one listing per directory level."""
 
 
 def get_directory(
     calls: Calls, found: Stat, target: str, deadline: Deadline, progress: OnProgress | None,
     kept: Preserved = NOTHING,
 ) -> int:
-    """Fetch a directory with all below it; how many files and links. What is there of an earlier try is kept."""
+    """Download a directory tree, resuming any earlier attempt. Return the number of files and symbolic links."""
     return FolderGet(calls, deadline, progress, found.bytes).put(found.cid, target, str(found.cid), kept)
 
 
 class FolderGet:
-    """One directory on its way: the caller's thread lists and makes, a few others fetch."""
+    """One directory download. The calling thread lists and creates entries, and worker threads fetch content."""
 
     def __init__(self, calls: Calls, deadline: Deadline, progress: OnProgress | None, about_bytes: int | None) -> None:
         self._calls = calls
         self._branch = Branch(calls.pool)
         self._fetching = Calls(self._branch)
-        """What the threads ask by: it ends with the get."""
+        """The workers' connections, which are cut if the download is aborted."""
         self._deadline = deadline
         self._progress = progress
         self._about_bytes = about_bytes
         self._jobs: queue.Queue[Batch | None] = queue.Queue(WAITING)
         self._small: Batch = []
-        """Small files that wait for more of their kind."""
+        """Small files waiting for their batch to fill."""
         self._small_bytes = 0
         self._guard = threading.Lock()
         self._done_bytes = 0
         self._error: BaseException | None = None
         self._target = ""
         self._told = b""
-        """Marks files of which nobody said whether they have a mode and time."""
+        """Tag suffix for files whose mode and time the node may not have reported."""
 
     def put(self, root: CID, target: str, part_key: str, kept: Preserved = NOTHING) -> int:
-        """Give the directory its name, once all of it is there; `part_key` tells its part from others'.
+        """Download the directory and rename it to `target`. `part_key` identifies its staging directory.
 
-        Returns how many files and symbolic links are in it.
+        Returns the number of files and symbolic links.
         """
         self._target = target
         part = local_files.part_path(target, part_key)
         with part_folder(part):
-            # Another get may have had the part until now.
+            # Check again, because another get may have held the lock until now.
             local_files.check_target(target, "directory", force=False)
             local_files.check_room(part, target, self._about_bytes or 0)
             tree = os.path.join(part, TREE)
@@ -96,13 +96,13 @@ class FolderGet:
                 self.run(make)
                 self._known.save(writer.clock_ns())
                 local_files.publish(tree, target, force=False)
-                # Not before: what nobody may write to cannot be moved.
+                # Set the modes after the rename, because a read-only directory cannot be moved.
                 writer.finish(kept)
                 self._load.save()
                 return writer.files
 
     def run(self, make: Callable[[], None]) -> None:
-        """List, and have all files that it wants fetched, durably. Raises the first error that anything met."""
+        """Call `make`, and durably fetch all files that it queues. Raises the first error from any thread."""
         threads = [threading.Thread(target=self._work, name=f"get-{i}", daemon=True) for i in range(AT_ONCE)]
         for thread in threads:
             thread.start()
@@ -119,7 +119,7 @@ class FolderGet:
         except BaseException as error:
             self._error = self._error or error
             self._abandon()
-            # None is left behind: what it writes or empties later may have got its name by the next try.
+            # Wait for every worker: a straggler could write to or truncate a file that a retry has published.
             for thread in threads:
                 thread.join()
             raise
@@ -132,7 +132,7 @@ class FolderGet:
     # --- listing -------------------------------------------------------------------------------------
 
     def make(self, writer: Tree, cid: CID) -> None:
-        """Make what a directory holds, and put its files into the queue."""
+        """Create a directory's entries and queue its files."""
         try:
             block = self._load(cid)
         except errors.UnknownVerb:
@@ -142,12 +142,12 @@ class FolderGet:
         self.make_from(writer, cid, *branch.parse(cid, block))
 
     def make_from(self, writer: Tree, cid: CID, links: list[PBLink], node: UnixFs) -> None:
-        """By blocks, which are verified here, and of which none that is remembered is asked for."""
-        is_whole = node.type == TYPE_DIRECTORY  # a large one is in shards
+        """Create the entries from the directory's blocks, which are verified locally and fetched only if not cached."""
+        is_whole = node.type == TYPE_DIRECTORY  # a large directory is sharded
         for hash, name, tsize in self.unknown(links if is_whole else self._load.entries(cid)):
             child = branch.child(cid, hash)
             if branch.is_plain(child):
-                # A link need not say how long a leaf is, and 0 is what it says then.
+                # A link need not give the size of a leaf, in which case it is 0.
                 self._want_file(writer, name, Job(-1, child, tsize or None))
                 continue
             below, node = branch.parse(child, self._load(child))
@@ -167,15 +167,15 @@ class FolderGet:
             self.place(writer, name, job)
 
     def unknown(self, links: Iterable[PBLink]) -> Iterable[PBLink]:
-        """What has to be looked at."""
+        """Return the links that need processing. An update overrides this to skip known files."""
         return links
 
     def is_there(self, name: bytes, job: Job) -> bool:
-        """Need nothing be done about a file?"""
+        """Return whether a file is already up to date. An update overrides this."""
         return False
 
     def _make_listed(self, writer: Tree, cid: CID) -> None:
-        """For an older node, which gives no blocks."""
+        """Create the entries from LIST, for older nodes that do not serve blocks."""
         for entry, kept in self._entries(cid):
             name = os.fsencode(entry.name)
             if entry.type == "directory":
@@ -190,12 +190,12 @@ class FolderGet:
         writer.sync()
 
     def place(self, writer: Tree, name: bytes, job: Job) -> None:
-        """Make a file, and have it filled."""
+        """Create a file and queue it for fetching."""
         assert isinstance(writer, TreeWriter)
         self.want(job._replace(fd=writer.open_file(name, 0o666 if job.kept.mode is None else 0o600)))
 
     def _entries(self, cid: CID) -> Iterator[tuple[Entry, Preserved]]:
-        # The listing is taken at once: the node would not wait while the files of a long one are fetched.
+        # Read the whole listing first, because the node would not wait while the files of a long one are fetched.
         with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as listing:
             for part in self._calls.stream(self._deadline, "LIST", str(cid)):
                 listing.write(part)
@@ -205,7 +205,7 @@ class FolderGet:
                 yield parse(Entry, row), preserved(row)
 
     def want(self, job: Job) -> None:
-        """Put a file into the queue."""
+        """Queue a file. Small files are batched."""
         if not job.is_small:
             self._put([job])
             return
@@ -230,7 +230,7 @@ class FolderGet:
             raise
 
     def tag(self, job: Job) -> bytes:
-        """What a file is known by that has this content, and this mode and time."""
+        """Return the hash cache tag for a file's content, mode and time."""
         if job.row is None:
             is_sure = job.cid.codec == RAW or job.kept != NOTHING
             return tag_of(job.cid, b"" if is_sure else self._told)
@@ -239,7 +239,7 @@ class FolderGet:
     # --- fetching ------------------------------------------------------------------------------------
 
     def _abandon(self) -> None:
-        """Forget what waits, and wake whoever waits for more, or for the node."""
+        """Drop the queued jobs, and wake the workers that are waiting for a job or for the node."""
         close(self._small)
         with contextlib.suppress(queue.Empty):
             while True:
@@ -276,16 +276,16 @@ class FolderGet:
             self._known.add(os.fstat(job.fd), self.tag(job))
 
     def _ask_small(self, batch: Batch) -> dict[CID, memoryview]:
-        """The bytes of small files; the node leaves out what is not as small as the directory says, or hard to find."""
+        """Fetch small files in one request. The node omits those that are larger than listed or hard to find."""
         body = block_batch.pack_cids(dict.fromkeys(job.cid for job in batch))
         return dict(block_batch.unpack(memoryview(self._fetching.body(self._deadline, "READS", body))))
 
     def content(self, job: Job, data: memoryview) -> memoryview:
-        """What a small file holds when this came for it."""
+        """Return a small file's content, given its block. Encrypted downloads override this."""
         return data
 
     def fetch_one(self, job: Job) -> None:
-        """A file that did not come with others."""
+        """Fetch a file that was not returned in a batch."""
         advanced = self.advance_by_steps()
         if self._fetching.pool.is_local:
             fetch_into(self._fetching, job.fd, job.cid, self._target, self._deadline, advanced)
@@ -294,7 +294,7 @@ class FolderGet:
         advanced(Progress(os.fstat(job.fd).st_size, None))
 
     def advance_by_steps(self) -> OnProgress:
-        """What is to be told how far one file is. It raises Interrupted once another one failed."""
+        """Return a progress callback for one file. It raises Interrupted once another file has failed."""
         last = 0
 
         def advanced(progress: Progress) -> None:
@@ -310,6 +310,6 @@ class FolderGet:
         with self._guard:
             self._done_bytes += count
             if self._progress is not None:
-                # Equal blocks count once in what STAT says, but are written each time.
+                # STAT counts identical blocks once, but each occurrence is written.
                 size = None if self._about_bytes is None else max(self._about_bytes, self._done_bytes)
                 self._progress(Progress(self._done_bytes, size))

@@ -1,4 +1,4 @@
-"""`get` of an encrypted directory: names and keys from its index, sealed files from the node, opened before written."""
+"""Downloads an encrypted directory, taking names and keys from its index and decrypting files before writing them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from p2pfs.crypt.index import GROUP, Row
 
 
 class SealedFolderGet(FolderGet):
-    """As for a plain directory, but that the listing is the index, and what comes is opened first."""
+    """A FolderGet that lists entries from the encrypted index and decrypts what it fetches."""
 
     def __init__(
         self, calls: Calls, deadline: Deadline, progress: OnProgress | None, about_bytes: int | None, key: bytes,
@@ -29,12 +29,12 @@ class SealedFolderGet(FolderGet):
         super().__init__(calls, deadline, progress, about_bytes)
         self._key = key
         self._path = path
-        """Inside the root, to what is fetched."""
+        """The path inside the root of the directory to download."""
         self._group_number = -1
         self._group: dict[str, Entry] = {}
 
     def make(self, writer: Tree, cid: CID) -> None:
-        """Make what the index says, and put its files into the queue."""
+        """Create the entries in the index and queue its files."""
         rows = encrypted_lines.read_rows(self._calls, cid, self._key, self._deadline)
         if self._path:
             index.find(rows, self._path)
@@ -53,7 +53,7 @@ class SealedFolderGet(FolderGet):
         writer.sync()
 
     def _entry(self, root: CID, row: Row) -> Entry:
-        """What the node holds of a file. Its listing of a group is kept for the next row."""
+        """Return the stored entry for a file. The listing of its group is cached for the following rows."""
         folder, _, name = index.place(row.number).rpartition("/")
         if row.number // GROUP != self._group_number:
             self._group, self._group_number = {}, row.number // GROUP
@@ -66,17 +66,17 @@ class SealedFolderGet(FolderGet):
         return self._group[name]
 
     def held(self, root: CID, folder: str) -> Iterator[Entry]:
-        """What the node holds in one folder of the root."""
+        """List one group directory of the stored root."""
         for part in self._calls.stream(self._deadline, "LIST", f"{root}/{folder}"):
             yield from (parse_line(Entry, line) for line in part.splitlines())
 
     def content(self, job: Job, data: memoryview) -> memoryview:
-        """The plain bytes of a small file."""
+        """Decrypt a small file."""
         assert job.row is not None
         return decrypt.open_small(data, job.row.key, job.row.size)
 
     def fetch_one(self, job: Job) -> None:
-        """Any other file; here several come at once, so that each gets one thread."""
+        """Fetch and decrypt one file in a single thread, since several files are fetched concurrently."""
         assert job.row is not None
         file = decrypt.find_file(self._fetching, str(job.cid), job.row.key, self._deadline, job.row.size)
         advance = self.advance_by_steps()

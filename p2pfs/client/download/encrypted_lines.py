@@ -1,4 +1,4 @@
-"""Lines beside the files of an encrypted directory: sealed as they come, and read at once."""
+"""Writes and reads the line-based metadata of an encrypted directory: its index and its attributes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from p2pfs.crypt.segments import Cipher, Segment
 
 
 class LinesWriter:
-    """Seals lines as they come, so that nothing plain is ever in the temporary file."""
+    """Encrypts lines as they are added, so that the temporary file never contains plaintext."""
 
     def __init__(self, cipher: Cipher, file: IO[bytes], head: bytes) -> None:
         self._cipher = cipher
@@ -31,18 +31,18 @@ class LinesWriter:
         self._out = memoryview(bytearray(segments.SEGMENT_BYTES))
 
     def add_line(self, line: bytes) -> None:
-        """The next one."""
+        """Append a line, and encrypt any segments that it completes."""
         self._lines += line
-        # Not when it is just full: something has to be left for the last segment.
+        # Hold back a buffer that is exactly full, because the last segment must not be empty.
         while len(self._lines) > segments.capacity(self._number):
             self._seal(segments.capacity(self._number), is_last=False)
 
     def close(self) -> None:
-        """The last segment."""
+        """Encrypt the remaining data as the last segment."""
         self._seal(len(self._lines), is_last=True)
 
     def sealed(self) -> Iterator[bytes]:
-        """All of it, once it is closed."""
+        """Return the ciphertext in chunks. Call `close` first."""
         self._file.seek(0)
         return iter(partial(self._file.read, segments.SEGMENT_BYTES), b"")
 
@@ -55,17 +55,17 @@ class LinesWriter:
 
 
 def read_attributes(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> attributes.Kept | None:
-    """Modes and times of all that is in an encrypted directory, by the root's key; None: it was stored without.
+    """Read the modes and times of an encrypted directory's entries with the root key. Return None if none were stored.
 
-    With rows that `decrypt.read_index` gives: `for row, kept in found.beside(rows)`. The directory's own are
-    `found[0]`. Raises Corrupt, Malformed, and NotFound when they were stored and no node has them.
+    Pair them with the rows of `decrypt.read_index` using `for row, kept in found.beside(rows)`. The directory's own
+    attributes are `found[0]`. Raises Corrupt, Malformed, and NotFound if they were stored but no node has them.
     """
     file = _find_attributes(calls, root, key, deadline)
     return None if file is None else attributes.Kept(decrypt.read(calls, file, 0, None, deadline))
 
 
 def read_own(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Preserved:
-    """Those of the directory itself, which are the first. Raises as `read_attributes`."""
+    """Read only the directory's own attributes, which come first. Raises what `read_attributes` raises."""
     file = _find_attributes(calls, root, key, deadline)
     if file is None:
         return NOTHING
@@ -74,7 +74,7 @@ def read_own(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Preserv
 
 
 def read_rows(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterator[Row]:
-    """As `decrypt.read_index`, with modes and times where they were stored."""
+    """Like `decrypt.read_index`, but add modes and times if they were stored."""
     rows = decrypt.read_index(calls, root, key, deadline)
     found = read_attributes(calls, root, key, deadline)
     if found is None:

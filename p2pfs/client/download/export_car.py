@@ -1,4 +1,4 @@
-"""EXPORT from the client's side: a CAR into a file."""
+"""The client side of EXPORT, which writes a CAR to a file."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def export_car(
     calls: Calls, ref: str, file: str | os.PathLike[str] | IO[bytes], force: bool, deadline: Deadline,
     progress: OnProgress | None,
 ) -> int:
-    """Write a CARv1 to a path or a binary file object; the number of blocks."""
+    """Write a CARv1 to a path or binary file object, and return the number of blocks."""
     if not isinstance(file, (str, os.PathLike)):
         return _write(calls, ref, file, deadline, progress)
     target = local_files.local_path(file)
@@ -39,7 +39,7 @@ def export_car(
                 blocks = _write(calls, ref, car, deadline, progress)
             os.fsync(fd)
         except BaseException:
-            # There is no way to go on with half a CAR.
+            # A partial CAR cannot be resumed.
             os.ftruncate(fd, 0)
             raise
         local_files.publish(part, target, force)

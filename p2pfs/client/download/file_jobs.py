@@ -1,4 +1,4 @@
-"""What a directory that is got consists of: names that are made, and files that are still to be fetched."""
+"""Types and helpers for directory downloads: the tree being created and the files still to be fetched."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ if TYPE_CHECKING:
 
 
 class Tree(Protocol):
-    """What is made as the listing says."""
+    """Creates local entries as a directory listing is walked."""
 
     def enter(self, name: bytes, preserved: Preserved = NOTHING) -> None:
-        """Go into a directory, made if need be."""
+        """Enter a directory, creating it if necessary."""
 
     def leave(self) -> None:
-        """Go back to the one above."""
+        """Return to the parent directory."""
 
     def symlink(self, name: bytes, target: bytes, preserved: Preserved = NOTHING) -> None:
-        """Make a symbolic link."""
+        """Create a symbolic link."""
 
     def sync(self) -> None:
-        """The directory has all its names."""
+        """Signal that all entries of the current directory have been created."""
 
 
 class Job(NamedTuple):
@@ -37,25 +37,25 @@ class Job(NamedTuple):
     fd: int
     cid: CID
     size: int | None
-    """As the directory says."""
+    """The size according to the directory."""
     row: Row | None = None
-    """What the index of an encrypted directory says of it."""
+    """The file's index row, if the directory is encrypted."""
     kept: Preserved = NOTHING
     place: Destination | None = None
-    """Of an update: what it is for; its descriptor is opened when it turns out to differ."""
+    """The destination in an update. `fd` is then opened only if the file differs."""
 
     @property
     def is_small(self) -> bool:
-        """It is one leaf that travels with others."""
+        """Whether the file is a single leaf that is small enough to fetch in a batch."""
         return self.cid.codec == RAW and self.size is not None and self.size <= wire.MAX_SMALL
 
 
 Batch = list[Job]
-"""Small files, or a single one of any size."""
+"""Several small files, or a single file of any size."""
 
 
 def fill(fd: int, data: memoryview) -> None:
-    """Make a small file hold just these bytes; what is there already, and right, stays."""
+    """Write a small file's content, unless the file already has it."""
     size = os.fstat(fd).st_size
     if size:
         if os.pread(fd, len(data) + 1, 0) == data:
@@ -64,13 +64,13 @@ def fill(fd: int, data: memoryview) -> None:
     done = 0
     while done < len(data):
         done += os.pwrite(fd, data[done:], done)
-    # The kernel begins to write it now, with all others of the batch, and not only when it is synced.
+    # Start writeback now, together with the rest of the batch, instead of at the sync.
     with contextlib.suppress(OSError):
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def close(batch: Batch) -> None:
-    """Close what is open of it."""
+    """Close the open descriptors of a batch."""
     for job in batch:
         if job.fd >= 0:
             os.close(job.fd)

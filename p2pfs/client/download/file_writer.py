@@ -1,4 +1,4 @@
-"""What a node sends, put into an open file: for a single file and for those of a directory."""
+"""Downloads a stored file into an open descriptor, on its own or as part of a directory."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from p2pfs.sparse import is_hole, is_zero
 def fetch_into(
     calls: Calls, fd: int, cid: CID, target: str, deadline: Deadline, progress: OnProgress | None
 ) -> None:
-    """Have the local node make a descriptor's file equal to a stored one; it keeps what is there and right.
+    """Have the local node write a stored file to `fd`, keeping existing data that is already correct.
 
-    After a failure, calling again completes the file. `target`: what to call it when there is no room for it.
+    After a failure, calling it again resumes the download. `target` names the file in a NoSpace error.
     """
     parts = calls.parts(deadline, FetchEnd, "FETCH", str(cid), fds=(fd,))
     try:
@@ -29,7 +29,7 @@ def fetch_into(
             row = wire.parse_json(part, dict)
             if progress is not None:
                 progress(parse(Progress, row))
-    except errors.NoSpace as error:  # of the node, which knows no name
+    except errors.NoSpace as error:  # the node does not know the file's name
         raise errors.NoSpace(f"{target}: {error}") from None
     check_cid(parts.end.cid, cid)
     size = os.fstat(fd).st_size
@@ -40,7 +40,7 @@ def fetch_into(
 def read_into(
     calls: Calls, fd: int, cid: CID, size: int | None, deadline: Deadline, progress: OnProgress | None
 ) -> None:
-    """As `fetch_into`, for a node that is elsewhere: what is there already is compared here, and the rest is sent."""
+    """Like `fetch_into`, but for a remote node: verify existing data locally and request the rest."""
     done = 0
 
     def advance(count: int) -> None:
@@ -63,7 +63,7 @@ def read_into(
                 raise errors.ProtocolError(f"{cid}: {parts.end.size} bytes were announced, {at} came")
         os.ftruncate(fd, done)
     except BaseException:
-        if cid.is_leaf:  # half a block can be compared with nothing
+        if cid.is_leaf:  # a partial block cannot be verified
             os.ftruncate(fd, 0)
         raise
 
@@ -71,14 +71,14 @@ def read_into(
 def _missing(
     calls: Calls, fd: int, cid: CID, size: int | None, deadline: Deadline, right: Callable[[int], None]
 ) -> Iterator[tuple[int, int | None]]:
-    """What has to come; None is the end, wherever that is."""
+    """Yield the (start, stop) ranges to fetch. A stop of None means the end of the file."""
     if size is not None and os.fstat(fd).st_size:
-        from p2pfs.client.download import resume  # only who goes on needs it
+        from p2pfs.client.download import resume  # only needed to resume
 
-        with contextlib.suppress(errors.UnknownVerb):  # of an older node, at the root: nothing came yet
+        with contextlib.suppress(errors.UnknownVerb):  # an older node fails at the root, before any range
             parts = resume.parts(resume.loader(calls, deadline), cid, size)
             for start, stop in resume.missing(fd, parts, right):
-                # Of a single block the size is a claim: what comes is the file.
+                # The size of a single-block file is unverified, so read to the end.
                 yield start, None if cid.is_leaf else stop
             return
     os.ftruncate(fd, 0)
@@ -86,7 +86,7 @@ def _missing(
 
 
 def write_at(fd: int, data: memoryview, offset: int) -> None:
-    """Write into a file; zeros stay a hole, or become one at its end: who ends with some sets the length."""
+    """Write at an offset, but skip zeros in a hole or past the end. The caller must set the final length."""
     if is_zero(data) and (offset >= os.fstat(fd).st_size or is_hole(fd, offset, len(data))):
         return
     while data:
@@ -96,13 +96,13 @@ def write_at(fd: int, data: memoryview, offset: int) -> None:
 
 
 def check_cid(sent: CID, wanted: CID) -> None:
-    """Raises ProtocolError when a node sent something else than what it was asked for."""
+    """Raise ProtocolError if the node sent a different CID than requested."""
     if sent != wanted:
         raise errors.ProtocolError(f"the node sent {sent} for {wanted}")
 
 
 def link_text(found: Stat) -> str:
-    """Where a symbolic link points. Raises Malformed for what no link can hold."""
+    """Return a symbolic link's target. Raises Malformed if it is empty or contains a NUL."""
     if not found.target or "\0" in found.target:
         raise errors.Malformed(f"{found.cid}: a symbolic link to {found.target!r} cannot exist")
     return found.target

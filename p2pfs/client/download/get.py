@@ -1,4 +1,4 @@
-"""`get`: a stored file, directory or link under a name on this machine, complete or not at all."""
+"""Implements `get`, which downloads a file, directory or symbolic link and publishes it atomically."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class Meaning(NamedTuple):
-    """What RESOLVE says first of all."""
+    """The leading fields of the response to RESOLVE."""
 
     cid: CID
     type: str
@@ -30,7 +30,7 @@ class Meaning(NamedTuple):
 def get(
     calls: Calls, ref: str, path: str | None, force: bool, deadline: Deadline, progress: OnProgress | None
 ) -> str:
-    """Fetch what a REF stands for; the path where it is now."""
+    """Download a REF and return its local path."""
     row = calls.object(deadline, "STAT", ref)
     found, kept = parse(Stat, row), preserved(row)
     sha256 = local_files.Sha256.named_by(ref)
@@ -40,7 +40,7 @@ def get(
     with local_files.local_errors(target=target):
         local_files.check_target(target, found.type, force)
         if found.type == "directory":
-            # Loaded on demand: threads and queues are for directories only.
+            # Imported late, because only directories need threads and queues.
             from p2pfs.client.download.directory import get_directory
 
             get_directory(calls, found, target, deadline, progress, kept)
@@ -55,10 +55,10 @@ def update(
     calls: Calls, ref: str, path: str | None, delete: bool, dry_run: bool, deadline: Deadline,
     progress: OnProgress | None,
 ) -> Updated:
-    """Make a directory that is there equal to what a REF stands for."""
+    """Synchronize a local directory with a REF."""
     from p2pfs.client.download.update import FolderUpdate, Updated, is_there
 
-    # STAT goes through all that is below, and takes a second for each 100,000 files.
+    # Avoid STAT, which walks the whole tree and takes a second per 100,000 files.
     try:
         root = calls.parts(deadline, Meaning, "RESOLVE", ref).end
     except errors.UnknownVerb:
@@ -79,7 +79,9 @@ def update(
 
 
 def choose_target(ref: str, found: Stat, path: str | None) -> str:
-    """The path that was wanted; inside it when it is a folder; without one the name of what is fetched, right here."""
+    """Return the destination: `path`, a name inside it if it is a directory, or by default one in the current
+    directory.
+    """
     if path is None:
         return local_files.name_for(ref, found.cid, found.pins)
     if not path:
@@ -93,10 +95,10 @@ def get_file(
     calls: Calls, found: Stat, target: str, force: bool, deadline: Deadline, progress: OnProgress | None,
     sha256: local_files.Sha256 | None = None, kept: Preserved = NOTHING,
 ) -> None:
-    """Fetch a file into its part, then give it its name."""
+    """Download a file into its part file, then rename it into place."""
     part = local_files.part_path(target, str(found.cid))
     with local_files.part_file(part, kept.mode is not None) as fd:
-        # Of a sparse file, and of one that repeats itself, less is kept than it is long.
+        # A sparse or repetitive file takes fewer stored bytes than its size.
         local_files.check_room(part, target, min(found.size or 0, found.bytes))
         if calls.pool.is_local:
             fetch_into(calls, fd, found.cid, target, deadline, progress)
@@ -110,7 +112,7 @@ def get_file(
 
 
 def check_file(fd: int, sha256: local_files.Sha256, deadline: Deadline) -> None:
-    """Read what came. Raises Corrupt, and nothing stays."""
+    """Verify the downloaded file's SHA-256. On a mismatch, truncate the file and raise Corrupt."""
     done = 0
     while piece := os.pread(fd, wire.MAX_PART, done):
         deadline.wait_s()
@@ -124,7 +126,7 @@ def check_file(fd: int, sha256: local_files.Sha256, deadline: Deadline) -> None:
 
 
 def get_symlink(found: Stat, target: str, force: bool, kept: Preserved = NOTHING) -> None:
-    """Make a symbolic link under its name; it is never followed."""
+    """Create a symbolic link at `target`, without ever following it."""
     part = local_files.part_path(target, str(found.cid))
     if os.path.lexists(part):
         os.unlink(part)

@@ -1,4 +1,4 @@
-"""A stored file as a seekable binary Python file."""
+"""Exposes a stored file as a seekable binary file object."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 
 FIRST_BYTES = 128 * 1024
-"""What a first read, and one after a jump, asks the node for."""
+"""Request size for the first read and for a read after a seek."""
 MAX_BYTES = 4 * 1024 * 1024
-"""What reading on in order asks for at once, in the end: the question's round trip no longer shows then."""
+"""Maximum request size for sequential reads. At this size the round-trip time is negligible."""
 
 ReadRange = Callable[[int, int], Iterator[bytes | memoryview]]
-"""(offset, length) to the bytes there, in pieces."""
+"""Takes (offset, length) and yields the bytes of that range in chunks."""
 
 
 class RemoteFile(io.RawIOBase):
-    """Reads ranges of one CID, and ahead while the reader goes on in order. Not for several threads at once."""
+    """Reads ranges of one CID, with read-ahead for sequential access. Not thread-safe."""
 
     def __init__(self, cid: CID, size: int, read_range: ReadRange) -> None:
         super().__init__()
@@ -32,20 +32,20 @@ class RemoteFile(io.RawIOBase):
         self._ask_bytes = FIRST_BYTES
 
     def readable(self) -> bool:
-        """True."""
+        """Return True: the file is open for reading."""
         return True
 
     def seekable(self) -> bool:
-        """True."""
+        """Return True: the file supports random access."""
         return True
 
     def tell(self) -> int:
-        """The position of the next byte that is read."""
+        """Return the position of the next byte to be read."""
         self._check_open()
         return self._position
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        """Move; past the end is allowed, and reads nothing there. Raises ValueError for a place before the start."""
+        """Set the position; reads past the end return nothing. Raises ValueError for a negative position."""
         self._check_open()
         base = {os.SEEK_SET: 0, os.SEEK_CUR: self._position, os.SEEK_END: self.size}
         if whence not in base:
@@ -56,7 +56,7 @@ class RemoteFile(io.RawIOBase):
         return self._position
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
-        """Some bytes into the buffer; their number, 0 only at the end. Raises P2pfsError."""
+        """Read into the buffer and return the byte count, which is 0 only at the end. Raises P2pfsError."""
         self._check_open()
         wanted = min(len(buffer), self.size - self._position)
         if wanted <= 0:
@@ -74,7 +74,7 @@ class RemoteFile(io.RawIOBase):
         is_in_order = self._position == self._ahead_from + len(self._ahead) and self._position > 0
         self._ask_bytes = min(2 * self._ask_bytes, MAX_BYTES) if is_in_order else FIRST_BYTES
         length = min(max(wanted, self._ask_bytes), MAX_BYTES, self.size - self._position)
-        # The old bytes go before the new ones come: one window in memory, not two.
+        # Release the old window first, so that only one is in memory.
         self._ahead = memoryview(b"")
         gathered = bytearray()
         for piece in self._read_range(self._position, length):
@@ -84,7 +84,7 @@ class RemoteFile(io.RawIOBase):
         self._ahead, self._ahead_from = memoryview(gathered), self._position
 
     def close(self) -> None:
-        """Drop what was read ahead."""
+        """Close the file and release the read-ahead buffer."""
         self._ahead = memoryview(b"")
         super().close()
 

@@ -1,4 +1,4 @@
-"""What a file here has of a stored one already: its blocks' hashes say so, and no node has to be believed."""
+"""Finds the ranges of a local file that already match a stored file, using block hashes instead of trusting a node."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ ENDLESS = 1 << 63
 
 
 class Part(NamedTuple):
-    """A stretch of a file that is in one block."""
+    """A range of a file that lies in one block."""
 
     start: int
     length: int
     is_right: Callable[[memoryview], bool]
-    """Are these its bytes?"""
+    """Returns whether the given bytes are correct for this range."""
 
     def is_in(self, fd: int) -> bool:
-        """Does a file have it, in its place?"""
+        """Return whether the file has the correct bytes in this range."""
         data = b""
         while len(data) < self.length and (more := os.pread(fd, self.length - len(data), self.start + len(data))):
             data += more
@@ -36,7 +36,7 @@ class Part(NamedTuple):
 
 
 def loader(calls: Calls, deadline: Deadline) -> Load:
-    """Gives the blocks above the leaves, verified. Raises UnknownVerb where the node is too old to give them."""
+    """Return a function that loads and verifies branch blocks. It raises UnknownVerb if the node is too old."""
     def load(cid: CID) -> bytes:
         with calls.pool.connection(deadline) as connection:
             block = connection.request("BLOCK", cid)
@@ -48,19 +48,19 @@ def loader(calls: Calls, deadline: Deadline) -> Load:
 
 
 def parts(load: Load, cid: CID, size: int) -> Iterator[Part]:
-    """Those of a file; `size` is believed of a single block alone, where other bytes would have another hash."""
+    """Yield the ranges of a file. `size` is trusted only for a single block, whose hash would expose a wrong size."""
     if branch.is_plain(cid):
         yield Part(0, size, partial(matches, cid.multihash))
         return
     for span in dag.spans(load, cid, 0, ENDLESS):
         if branch.is_plain(span.cid):
             yield Part(span.offset, span.length, partial(matches, span.cid.multihash))
-        else:  # the branch has them itself
+        else:  # the data is inline in the branch block
             yield Part(span.offset, span.length, partial(_equals, dag.span_payload(span, load(span.cid))))
 
 
 def sealed_parts(load: Load, cid: CID, size: int, cipher: Cipher) -> Iterator[Part]:
-    """Those of an encrypted file, in its plain bytes: they are right when they seal to the block that is stored."""
+    """Yield the plaintext ranges of an encrypted file. A range is correct if it encrypts to the stored block."""
     leaves = parts(load, cid, sealed_size(size))
     for segment in segments(size):
         leaf = next(leaves, None)
@@ -68,7 +68,8 @@ def sealed_parts(load: Load, cid: CID, size: int, cipher: Cipher) -> Iterator[Pa
 
 
 def missing(fd: int, wanted: Iterable[Part], right: Callable[[int], object]) -> Iterator[tuple[int, int]]:
-    """(start, stop) of what the file lacks or has wrong; neighbours are one. `right` hears of bytes that may stay."""
+    """Yield merged (start, stop) ranges that are missing or wrong. `right` is called with each correct range's length.
+    """
     held = os.fstat(fd).st_size
     start = stop = 0
     for part in wanted:
@@ -89,6 +90,6 @@ def _equals(wanted: Buffer, data: memoryview) -> bool:
 
 def _seals_to(leaf: Part | None, segment: Segment, cipher: Cipher, plain: memoryview) -> bool:
     if leaf is None or (leaf.start, leaf.length) != (segment.sealed_start, segment.sealed_length):
-        return False  # another program stored it, in blocks of other sizes
-    # What is sealed here goes nowhere, so that no number of the stream is used twice.
+        return False  # another program stored it with different block sizes
+    # This ciphertext is only compared and never leaves the process, so reusing the nonce is safe.
     return leaf.is_right(cipher.seal(segment, plain, memoryview(bytearray(SEGMENT_BYTES))))

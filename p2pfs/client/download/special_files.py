@@ -1,6 +1,6 @@
-"""What is there under a name and is no file that could be replaced: a pipe, a device, what /dev/stdout stands for.
+"""Writes downloads to targets that cannot be replaced, such as pipes, devices and /dev/stdout.
 
-It is written to, and stays what it is.
+These are written to in place.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ from p2pfs.client.local_files import local_errors
 from p2pfs.client.rpc.deadline import Deadline
 
 MAX_LINKS = 40
-"""In a row, as Linux follows them."""
+"""The longest chain of symbolic links that Linux follows."""
 READER_PAUSE_S = 0.05
 
 
 def own_descriptor(path: str) -> int | None:
-    """The descriptor of this process that a path stands for: of /dev/stdout, /dev/fd/3, or a link to one of them.
+    """Return the descriptor of this process that a path such as /dev/stdout or /dev/fd/3 resolves to, if any.
 
-    Opened by its path a file would be written from its start, whatever `>>` said.
+    Reopening the path would write from the start of the file, even after `>>`.
     """
     for _ in range(MAX_LINKS):
         try:
             folder, name = os.path.realpath(os.path.dirname(path)), os.path.basename(path)
-        except OSError:  # there is no current folder any more
+        except OSError:  # the working directory was removed
             return None
         if folder == f"/proc/{os.getpid()}/fd" and name.isdecimal():
             return int(name)
@@ -43,7 +43,7 @@ def own_descriptor(path: str) -> int | None:
 
 
 def is_special(path: str) -> bool:
-    """True for what is written to, and not replaced."""
+    """Return whether the path must be written in place instead of replaced."""
     try:
         mode = os.stat(path).st_mode
     except (OSError, ValueError):
@@ -54,8 +54,8 @@ def is_special(path: str) -> bool:
 def write(
     path: str, pieces: Iterator[bytes], force: bool, deadline: Deadline, progress: OnProgress | None
 ) -> None:
-    """Write what comes into it."""
-    first = next(pieces, b"")  # what cannot be had is told before anything is opened
+    """Write the chunks to a special file."""
+    first = next(pieces, b"")  # report unavailable content before opening anything
     done = 0
     with opened(path, force, deadline) as file:
         for piece in itertools.chain([first], pieces):
@@ -67,9 +67,9 @@ def write(
 
 @contextlib.contextmanager
 def opened(path: str, force: bool, deadline: Deadline) -> Iterator[IO[bytes]]:
-    """What `is_special`, open for writing. Raises Refused for a disk without `force`: all that is on it would be gone.
+    """Open a special file for writing. For a FIFO, wait for a reader.
 
-    Of a FIFO a reader is awaited.
+    Raises Refused for a block device without `force`, because its contents would be destroyed.
     """
     with local_errors(path):
         if stat.S_ISBLK(os.stat(path).st_mode) and not force:
@@ -94,7 +94,7 @@ def _open(path: str, deadline: Deadline) -> int:
 
 
 def write_all(file: IO[bytes], pieces: Iterable[bytes]) -> None:
-    """Bytes into an unbuffered file, which may take only some of them at once."""
+    """Write all chunks to an unbuffered file, handling short writes."""
     for piece in pieces:
         view = memoryview(piece)
         while view:

@@ -1,4 +1,4 @@
-"""The hidden folder beside a target in which a directory comes to be."""
+"""Manages the hidden staging directory next to the target, in which a directory download is assembled."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ TREE = "tree"
 
 @contextlib.contextmanager
 def part_folder(path: str) -> Iterator[None]:
-    """A folder that only we can enter, locked. It stays for the next try unless nothing was put into it.
+    """Create and lock a private staging directory. Unless it is empty, it is kept for a retry.
 
-    Raises Refused when it is somebody else's, or in use.
+    Raises Refused if it belongs to another user or is in use.
     """
     fd = _open_part(path)
     with local_files.named_if_left(path):
@@ -53,5 +53,5 @@ def _open_part(path: str) -> int:
         except BaseException:
             os.close(fd)
             raise
-        # Whoever had the lock before us was done and took it away; at its place may be that of a third.
+        # The previous lock holder finished and removed the directory. A third process may have created a new one.
         os.close(fd)

@@ -1,4 +1,4 @@
-"""Making a directory that is there equal to a stored one: what comes is compared with what is there, name by name."""
+"""Compares an existing local directory with a stored one, entry by entry, and applies the differences."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ MAX_NAMED = 20
 
 
 class Level:
-    """A directory that the listing is in."""
+    """A directory that is being compared."""
 
     def __init__(self, fd: int | None, names: Names, is_closed: bool = False) -> None:
         self.fd = fd
-        """None: it is not there, or nothing may be done in it."""
+        """None if the directory does not exist or is inaccessible."""
         self.names = names
         self.is_closed = is_closed
-        """To this user: nothing in it is looked at."""
+        """Whether this user is denied access, in which case the contents are skipped."""
         self.there: dict[bytes, os.stat_result] = {}
         self.left: set[bytes] = set()
-        """Names that are there, and did not come yet."""
+        """Local names that have not appeared in the stored listing yet."""
         self.came: set[bytes] = set()
         self.is_changed = False
-        """Names in it are to be made durable."""
+        """Whether the directory needs a sync."""
         if fd is not None:
             with os.scandir(fd) as entries:
                 self.there = {os.fsencode(entry.name): entry.stat(follow_symlinks=False) for entry in entries}
@@ -44,7 +44,7 @@ class Level:
 
 
 class TreeUpdater(Replacer):
-    """Takes the names of a stored directory in turn, as a TreeWriter does. A context manager."""
+    """A context manager that takes the entries of a stored directory in order, like TreeWriter."""
 
     def __init__(self, target: str, known: HashCache, *, delete: bool, dry_run: bool) -> None:
         super().__init__(target, delete=delete, dry_run=dry_run)
@@ -66,7 +66,8 @@ class TreeUpdater(Replacer):
                 os.close(level.fd)
 
     def unknown(self, tags: Iterable[tuple[bytes, bytes, int]]) -> Iterator[tuple[bytes, bytes, int]]:
-        """Of (CID or tag, name, anything) those that are not known to be there, just so. Most never leave this loop."""
+        """Yield the (CID or tag, name, anything) tuples not known to be up to date. Most files end in this fast path.
+        """
         level, has = self._levels[-1], self.known.has
         there, left = level.there, level.left
         for one in tags:
@@ -78,7 +79,7 @@ class TreeUpdater(Replacer):
                 yield one
 
     def holds(self, name: bytes, cid: CID, size: int) -> bool:
-        """Is there a file of just the one block? For many small files, which were never looked at, this is the loop."""
+        """Return whether a local file matches a single block. This is the fast path for uncached small files."""
         level = self._levels[-1]
         if name not in level.left or size > MAX_BLOCK or level.there[name].st_size != size:
             return False
@@ -98,14 +99,14 @@ class TreeUpdater(Replacer):
         return True
 
     def is_known(self, name: bytes, tag: bytes, better: bytes) -> bool:
-        """Is it there, known by a tag? From now on it is by another."""
+        """Return whether the file is cached under `tag`, and if so, cache it under `better` instead."""
         if any(self.unknown([(tag, name, 0)])):
             return False
         self.known.add(self._levels[-1].there[name], better)
         return True
 
     def claim(self, name: bytes) -> Destination | None:
-        """Where the next thing of the directory belongs. None: its directory is closed to this user."""
+        """Validate the next entry's name and return its destination, or None if its directory is inaccessible."""
         level = self._levels[-1]
         path = self.path(level.names, name)
         try:
@@ -130,7 +131,7 @@ class TreeUpdater(Replacer):
         return Destination(level.names, name, old)
 
     def enter(self, name: bytes, preserved: Preserved = NOTHING) -> None:
-        """Go into a directory, which is made if need be."""
+        """Enter a directory, creating it if necessary."""
         place, above = self.claim(name), self._levels[-1]
         names = (*above.names, name)
         if len(names) > MAX_TREE_DEPTH:
@@ -161,14 +162,14 @@ class TreeUpdater(Replacer):
         self._levels.append(Level(None, names, is_closed=True))
 
     def open_up(self, preserved: Preserved) -> None:
-        """Who stored the directory so that nobody writes to it means no update; `finish` closes it again."""
+        """Make a directory that was stored as read-only writable for the update. `finish` restores its mode."""
         fd = self._levels[-1].fd
         if fd is not None and not self.dry_run and preserved.mode is not None and not preserved.mode & stat.S_IWUSR:
             with self.naming(self._levels[-1].names):
                 os.fchmod(fd, local_files.PRIVATE)
 
     def leave(self) -> None:
-        """Go back to the directory above, or be done with the last one; what did not come is only here."""
+        """Return to the parent directory, or finish the root. Names that were not listed are local-only."""
         level = self._levels[-1]
         self._extras += [Destination(level.names, name, level.there[name]) for name in sorted(level.left)]
         if level.is_changed and level.fd is not None:
@@ -179,10 +180,10 @@ class TreeUpdater(Replacer):
                 os.close(level.fd)
 
     def sync(self) -> None:
-        """Whoever renames something syncs."""
+        """Do nothing: during an update, the code that renames an entry also syncs its directory."""
 
     def symlink(self, name: bytes, target: bytes, preserved: Preserved = NOTHING) -> None:
-        """Make a symbolic link, unless it is there."""
+        """Create a symbolic link, unless it already exists with this target."""
         place, fd = self.claim(name), self._levels[-1].fd
         if place is None:
             return
@@ -203,9 +204,9 @@ class TreeUpdater(Replacer):
             self._levels[-1].is_changed = True
 
     def finish(self, kept: Preserved = NOTHING) -> None:
-        """Once all files are in place: remove what is only here, if that is wanted; times of directories are last.
+        """After all files are in place, delete local-only entries if requested, then set directory attributes.
 
-        Raises Refused that names what this user could not change.
+        Raises Refused with a list of what this user could not change.
         """
         self.same += self._known
         for place in self._extras:

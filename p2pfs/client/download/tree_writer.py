@@ -1,7 +1,7 @@
-"""Making a tree of the local disk out of a stranger's directory, which cannot lead elsewhere.
+"""Creates a local directory tree from an untrusted listing, without writing outside the target.
 
-It goes name by name from an open directory (`dir_fd`, O_NOFOLLOW, O_EXCL), so no name and no symbolic link in it writes
-anywhere but below the target.
+Every operation is relative to an open directory (`dir_fd`, O_NOFOLLOW, O_EXCL), so neither a name nor a symbolic link
+can escape.
 """
 
 from __future__ import annotations
@@ -21,38 +21,37 @@ from p2pfs.core.ipld.directory import check_name, show
 from p2pfs.tree import FOLDER, MAX_TREE_DEPTH, SPECIAL, cannot
 
 MAX_TREE_ENTRIES = 1 << 24
-"""Names in all directories of a tree that is made: a few blocks can stand for any number of files."""
+"""Limit on the total entries of a created tree, because a few blocks can expand to any number of files."""
 _RESUME = os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _CREATE = os.O_RDWR | os.O_NOFOLLOW | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 
 
 class TreeWriter:
-    """Makes a tree below one directory, which is made if it is not there. A context manager.
+    """A context manager that creates a tree below one directory, creating that directory too if necessary.
 
-    What an earlier, interrupted run made is used again: directories, symbolic links, and files, which are opened with
-    what is in them. Each name may come once in a directory, and so may each name that the file system takes for the
-    same one (where upper and lower case, or two ways to write an accent, are no difference). All methods raise Refused
-    when a name would lead elsewhere, is there as something else, or the system refuses, and NoSpace.
+    Directories, symbolic links and file contents from an interrupted run are reused. A name may occur only once per
+    directory, and this includes names that the file system treats as equal (by case folding or Unicode normalization).
+    All methods raise NoSpace, and Refused if a name would escape, exists with another type or causes another OS error.
     """
 
     def __init__(self, target: str | bytes | os.PathLike[str], mode: int = 0o777) -> None:
-        """`mode`: of the directory, if it is made, less the umask."""
+        """`mode` is used, less the umask, if the directory has to be created."""
         path = os.fsencode(target)
         try:
             self._fds = [_enter(path, None, mode)]
         except OSError as error:
             cannot("make the directory", path, error)
         self._folders: list[tuple[list[bytes], Preserved]] = []
-        """Those that get a mode or time, by the names that lead there."""
+        """Directories that need a mode or time, by their path components."""
         self._paths = [path]
         self._names: list[set[bytes]] = [set()]
         self._inodes: list[dict[int, bytes]] = [{}]
         self._count = 0
         self.files = 0
-        """And symbolic links, that were made."""
+        """Number of files and symbolic links created."""
 
     def enter(self, name: bytes, preserved: Preserved = NOTHING) -> None:
-        """Make a directory, and go into it. It is private until `finish`, if it gets a mode."""
+        """Create and enter a directory. If it has a stored mode, it stays private until `finish`."""
         path = self._claim(name)
         if len(self._fds) > MAX_TREE_DEPTH:
             raise errors.Refused(f"{show(path)}: over {MAX_TREE_DEPTH} directories in each other")
@@ -69,7 +68,7 @@ class TreeWriter:
         self._inodes.append({})
 
     def leave(self) -> None:
-        """Check that all is made, and go back to the directory above; not from the target itself."""
+        """Check the current directory and return to its parent. Not allowed at the target itself."""
         if len(self._fds) == 1:
             raise ValueError("the target itself is left by close")
         self.check()
@@ -79,26 +78,26 @@ class TreeWriter:
         self._inodes.pop()
 
     def sync(self) -> None:
-        """Make the names in the directory durable. By its descriptor: its path may be longer than the system takes."""
+        """Sync the current directory by its descriptor, since its path may exceed the system's limit."""
         os.fsync(self._fds[-1])
 
     def check(self) -> None:
-        """Raise Refused when there is something in the directory that was not made here: nobody verified it."""
+        """Raise Refused if the directory has an entry that this writer did not create, and which is thus unverified."""
         folder = self._fds[-1]
         for name in map(os.fsencode, os.listdir(folder)):
             if name in self._names[-1]:
                 continue
-            # Some file systems give a name back in another spelling.
+            # Some file systems return a name in a different spelling.
             if os.stat(name, dir_fd=folder, follow_symlinks=False).st_ino not in self._inodes[-1]:
                 path = os.path.join(self._paths[-1], name)
                 raise errors.Refused(f"{show(path)} is there, and no part of what is made; move it away")
 
     def clock_ns(self) -> int:
-        """Now, as the times of files say it here."""
+        """Return the current time according to the target's file system."""
         return clock_ns(self._fds[0])
 
     def finish(self, preserved: Preserved = NOTHING) -> None:
-        """Give directories their modes and times, once all is in them: the inner ones first, then the target."""
+        """Set the modes and times of the completed directories, innermost first and the target last."""
         self._folders.insert(0, ([], preserved))
         while self._folders:
             names, preserved = self._folders.pop()
@@ -117,9 +116,9 @@ class TreeWriter:
                 os.close(fd)
 
     def open_file(self, name: bytes, mode: int = 0o666) -> int:
-        """A descriptor for reading and writing a file, new or with what was in it; the caller closes it.
+        """Open a new or existing file for reading and writing, without truncating it. The caller closes it.
 
-        `mode`: of a new one, less the umask.
+        `mode` is used, less the umask, for a new file.
         """
         path = self._claim(name)
         folder = self._fds[-1]
@@ -134,7 +133,7 @@ class TreeWriter:
         return fd
 
     def symlink(self, name: bytes, target: bytes, preserved: Preserved = NOTHING) -> None:
-        """Make a symbolic link; it may point anywhere, and nothing here ever follows it."""
+        """Create a symbolic link. It may point anywhere, because this class never follows it."""
         path = self._claim(name)
         folder = self._fds[-1]
         try:
@@ -154,7 +153,7 @@ class TreeWriter:
             raise errors.Refused(f"cannot make the link {show(path)}: a NUL in its target {show(target)}") from None
 
     def close(self) -> None:
-        """Let go of all directories."""
+        """Close all directory descriptors."""
         while self._fds:
             os.close(self._fds.pop())
 
@@ -167,7 +166,7 @@ class TreeWriter:
         self.close()
 
     def _claim(self, name: bytes) -> bytes:
-        """The path of a new name in the current directory, for messages."""
+        """Validate and reserve a name in the current directory, and return its path for messages."""
         try:
             check_name(name)
         except errors.UsageError as error:
@@ -182,7 +181,7 @@ class TreeWriter:
         return path
 
     def _claim_inode(self, name: bytes, path: bytes, fd: int) -> None:
-        """As `_check_inode`, for what is open; closes it when it is refused."""
+        """Like `_check_inode`, but for an open descriptor, which is closed on failure."""
         try:
             self._check_inode(name, path, os.fstat(fd))
         except BaseException:
@@ -190,7 +189,7 @@ class TreeWriter:
             raise
 
     def _check_inode(self, name: bytes, path: bytes, found: os.stat_result) -> None:
-        """Each name in a directory stands for something of its own, or the file system takes two of them for one."""
+        """Raise Refused if two names have the same inode, which means that the file system treats them as equal."""
         other = self._inodes[-1].setdefault(found.st_ino, name)
         if other != name:
             raise errors.Refused(
@@ -200,7 +199,7 @@ class TreeWriter:
 
 
 def _enter(name: bytes, folder: int | None, mode: int) -> int:
-    # What is there is of an earlier run; if it is no directory, opening it fails.
+    # An existing entry is from an earlier run. If it is not a directory, opening it fails.
     with contextlib.suppress(FileExistsError):
         os.mkdir(name, mode, dir_fd=folder)
     return _open(name, FOLDER, folder)
@@ -219,7 +218,7 @@ def _resume(name: bytes, folder: int, path: bytes) -> int:
     except OSError as error:
         cannot("go on with", path, error)
     found = os.fstat(fd)
-    # A second name of the same file may be anywhere: writing here would write there.
+    # Refuse hard links: writing here would also change a file that may be outside the target.
     if stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
         return fd
     os.close(fd)
@@ -228,7 +227,7 @@ def _resume(name: bytes, folder: int, path: bytes) -> int:
 
 
 def _link_at(name: bytes, folder: int) -> bytes | None:
-    """The target of a symbolic link that is there, None when nothing is. Raises OSError for anything else."""
+    """Return a symbolic link's target, or None if the name does not exist. Raises OSError for other file types."""
     try:
         return os.readlink(name, dir_fd=folder)
     except FileNotFoundError:

@@ -1,4 +1,5 @@
-"""`get --update`: a directory that is there becomes equal to a stored one, and only what differs is fetched."""
+"""Implements `get --update`, which synchronizes a local directory with a stored one by fetching only the differences.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +25,11 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.dagpb import PBLink
 
 Ranges = list[tuple[int, int]]
-"""(start, stop) in a file."""
+"""(start, stop) byte ranges of a file."""
 
 
 class Updated(NamedTuple):
-    """What an update did, or in a dry run would do: numbers of files and symbolic links."""
+    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
 
     path: str
     new: int
@@ -36,13 +37,14 @@ class Updated(NamedTuple):
     same: int
     deleted: int
     kept: int
-    """Only here, and left alone."""
+    """Local-only entries that were left alone."""
 
 
 def is_there(target: str, delete: bool, dry_run: bool) -> bool:
-    """Is there something to compare with, or to pretend to? Else a get will do. Raises Refused for what is no folder.
+    """Return whether to update, because the target exists or this is a dry run. Otherwise a plain get suffices.
 
-    Also for a home, or all of the disk, with `delete`: one slip would leave nothing else there.
+    Raises Refused if the target is not a directory, and for `delete` on the home or root directory, where one mistake
+    would erase everything else.
     """
     if delete and os.path.realpath(target) in ("/", os.path.realpath(os.path.expanduser("~"))):
         raise errors.Refused(f"{target}: --delete would remove all else that is there; name a folder in it")
@@ -52,10 +54,10 @@ def is_there(target: str, delete: bool, dry_run: bool) -> bool:
 
 
 class FolderUpdate(FolderGet):
-    """One directory that is there: the listing is compared with it, and what differs is fetched beside it."""
+    """Updates an existing directory: compares it with the listing and fetches differing files into part files."""
 
     def update(self, root: CID, target: str, delete: bool, dry_run: bool, kept: Preserved = NOTHING) -> Updated:
-        """Make it equal. Raises Refused that names what this user may not change, after all else is done."""
+        """Run the update. At the end, raise Refused if there is anything that this user may not change."""
         self._kept = kept
         self._target = target
         self._load = DirectoryCache(DirectoryBlocks(self._fetching, self._deadline), target)
@@ -77,27 +79,27 @@ class FolderUpdate(FolderGet):
             updater.finish(self._kept)
             return Updated(target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept)
 
-    # --- listing: by blocks, which are verified here, and of which a known one is not even asked for ---
+    # --- listing: from locally verified blocks, which are fetched only if they are not cached ---------
 
     def make(self, writer: Tree, cid: CID) -> None:
-        """Compare what a directory holds, and put into the queue what differs or takes long."""
+        """Compare a directory's entries, and queue the files that differ or are slow to compare."""
         links, node = branch.parse(cid, self._load(cid))
         self._kept = Preserved(node.mode, node.mtime)
         self._updater.open_up(self._kept)
         self.make_from(writer, cid, links, node)
 
     def unknown(self, links: Iterable[PBLink]) -> Iterable[PBLink]:
-        """But for what is known to be there."""
+        """Filter out the links that are known to be up to date."""
         return self._updater.unknown(links)
 
     def is_there(self, name: bytes, job: Job) -> bool:
-        """Look at a file of one block at once; as for others, what is remembered of them may come from a `get`."""
+        """Compare a single-block file immediately. For other files, accept a tag cached by an earlier `get`."""
         if branch.is_plain(job.cid):
             return self._updater.holds(name, job.cid, job.size or 0)
         return job.kept == NOTHING and self._updater.is_known(name, tag_of(job.cid, UNTOLD), tag_of(job.cid))
 
     def place(self, writer: Tree, name: bytes, job: Job) -> None:
-        """Leave to a thread a file that may differ."""
+        """Queue a file that may differ for a worker thread."""
         place = self._updater.claim(name)
         if place is None:
             return
@@ -124,7 +126,7 @@ class FolderUpdate(FolderGet):
             self._updater.sync_folder(folder)
 
     def _prepare(self, batch: Batch, number: int, data: memoryview | None) -> None:
-        """Put what is to be there into a part, unless it is there already; the batch has its descriptor then."""
+        """Write the new content to a part file and put its descriptor in the batch, unless the file is up to date."""
         job, updater = batch[number], self._updater
         assert job.place is not None
         old = updater.open_old(job.place)
@@ -159,7 +161,7 @@ class FolderUpdate(FolderGet):
                 os.close(old)
 
     def _compare(self, job: Job, old: int) -> tuple[Ranges, int]:
-        """Which ranges of an old file are right, and how long the new one is."""
+        """Return the correct ranges of the old file, and the size of the new one."""
         right: Ranges = []
         size = 0
         for part in self.parts(job, old):
@@ -172,7 +174,7 @@ class FolderUpdate(FolderGet):
         return right, size
 
     def parts(self, job: Job, old: int) -> Iterator[Part]:
-        """The stretches that a file can be compared by."""
+        """Return the ranges by which a file can be compared."""
         size = os.fstat(old).st_size if job.size is None else job.size
         return resume.parts(self._load, job.cid, size)
 
@@ -186,32 +188,32 @@ class FolderUpdate(FolderGet):
 
 
 class SealedFolderUpdate(FolderUpdate, SealedFolderGet):
-    """The same for an encrypted one. Who stored it anew has encrypted it anew, so small files come to be compared."""
+    """Updates from an encrypted directory. Each store re-encrypts files, so small ones are fetched to be compared."""
 
     def make(self, writer: Tree, cid: CID) -> None:
-        """By the index."""
+        """Compare the entries in the encrypted index."""
         self._updater.open_up(self._kept)
         SealedFolderGet.make(self, writer, cid)
 
     def place(self, writer: Tree, name: bytes, job: Job) -> None:
-        """As FolderUpdate, for what is not known."""
+        """Queue a file unless it is known to be up to date."""
         for _ in self._updater.unknown([(self.tag(job), name, 0)]):
             super().place(writer, name, job)
 
     def held(self, root: CID, folder: str) -> Iterator[Entry]:
-        """As SealedFolderGet, by blocks."""
+        """List one group directory of the stored root from its blocks."""
         for name, cid, tsize in dag.entries(self._load, dag.resolve(self._load, root, [folder.encode()])):
             yield Entry(os.fsdecode(name), cid, "file", tsize if branch.is_plain(cid) else None)
 
     def parts(self, job: Job, old: int) -> Iterator[Part]:
-        """As FolderUpdate."""
+        """Return the plaintext ranges by which an encrypted file can be compared."""
         assert job.row is not None
         file = decrypt.find_file(self._fetching, str(job.cid), job.row.key, self._deadline, job.row.size)
         return resume.sealed_parts(self._load, file.cid, file.size, file.cipher)
 
 
 def copy(old: int, new: int, ranges: Ranges) -> None:
-    """Copy what is right; where the file system can, it only notes that both have it. What fails is fetched."""
+    """Copy the correct ranges, as reflinks where supported. Ranges that fail to copy are fetched later."""
     with contextlib.suppress(OSError):
         for start, stop in ranges:
             while start < stop and (count := os.copy_file_range(old, new, stop - start, start, start)):
@@ -219,5 +221,5 @@ def copy(old: int, new: int, ranges: Ranges) -> None:
 
 
 def read_all(fd: int, size: int) -> bytes:
-    """A small file, and a byte more if it grew."""
+    """Read a small file, plus one byte to detect that it is longer than `size`."""
     return os.pread(fd, size + 1, 0)

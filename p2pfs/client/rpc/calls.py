@@ -1,4 +1,4 @@
-"""Requests to the node as Python calls: a connection, a deadline, and answers as they come."""
+"""Sends requests to the node over pooled connections, with deadlines and streaming responses."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ Step = TypeVar("Step", bound=tuple[Any, ...])
 
 
 class Answers(Iterator[Row], Generic[Row, End]):
-    """A streaming answer: iterate over what comes; `end` is what the node says last.
+    """A streaming response. Iterate over its items; `end` is the node's final result.
 
-    Nothing is asked before the first item is. One that is dropped in the middle costs its connection, no more. What
-    failed once fails again: nobody takes what came before for all.
+    The request is sent on the first iteration. Abandoning the stream only closes its connection. After a failure, every
+    further call raises the same error, so a partial result cannot be mistaken for a complete one.
     """
 
     def __init__(self, source: Generator[Row, None, End]) -> None:
@@ -46,7 +46,7 @@ class Answers(Iterator[Row], Generic[Row, End]):
 
     @property
     def end(self) -> End:
-        """The node's last word; what is still to come before it is skipped. Raises P2pfsError."""
+        """The node's final result. Any remaining items are skipped. Raises P2pfsError."""
         for _ in self:
             pass
         if not self._end:
@@ -54,31 +54,31 @@ class Answers(Iterator[Row], Generic[Row, End]):
         return self._end[0]
 
     def close(self) -> None:
-        """Read no further."""
+        """Stop reading the response."""
         self._is_closed = True
         self._source.close()
 
 
 class Calls:
-    """What the client asks of its node."""
+    """Sends requests to one node, with a method for each shape of response."""
 
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
 
     def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
-        """The JSON object that a verb without parts answers with."""
+        """Send a non-streaming request and return the JSON object in its response."""
         with self.pool.connection(deadline) as connection:
             return wire.parse_json(connection.request(verb, *args), dict)
 
     def body(self, deadline: Deadline, verb: str, body: bytes) -> bytes:
-        """The bytes that a verb with a body, and without parts, answers with."""
+        """Send a non-streaming request with a body and return the response's bytes."""
         with self.pool.connection(deadline) as connection:
             return connection.request(verb, body=body)
 
     def stream(
         self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None, fds: tuple[int, ...] = ()
     ) -> Answers[bytes, bytes]:
-        """The parts of a streaming verb as they come, then its last word."""
+        """Send a streaming request and return its raw parts and final result."""
         def source() -> Generator[bytes, None, bytes]:
             with self.pool.connection(deadline) as connection:
                 stream = connection.stream(verb, *args, body=body, fds=fds)
@@ -92,7 +92,7 @@ class Calls:
     def parts(
         self, deadline: Deadline, shape: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
     ) -> Answers[bytes, Shape]:
-        """The parts of a streaming verb, then its last word as a tuple of `answers`."""
+        """Like `stream`, but parse the final result as `shape`."""
         def source() -> Generator[bytes, None, Shape]:
             parts = self.stream(deadline, verb, *args, fds=fds)
             yield from parts
@@ -101,7 +101,7 @@ class Calls:
         return Answers(source())
 
     def rows(self, deadline: Deadline, shape: type[Shape], verb: str, *args: Any) -> Answers[Shape, bytes]:
-        """The JSON lines of a streaming verb as tuples of `answers`, then its last word."""
+        """Like `stream`, but parse each JSON line of the parts as `shape`."""
         def source() -> Generator[Shape, None, bytes]:
             parts = self.stream(deadline, verb, *args)
             for part in parts:
@@ -114,7 +114,7 @@ class Calls:
         self, deadline: Deadline, verb: str, options: dict[str, Any], step: type[Step],
         progress: Callable[[Step], None] | None, shape: type[Shape],
     ) -> Shape:
-        """A verb that takes its options as JSON and may work for long: each part goes to `progress`; its last word."""
+        """Send a long-running request with JSON options, pass each part to `progress`, and return the final result."""
         parts = self.stream(deadline, verb, body=wire.dump_json(options))
         try:
             for part in parts:
@@ -128,7 +128,7 @@ class Calls:
         return parse_line(shape, parts.end)
 
     def explain(self, deadline: Deadline, ref: str) -> Answers[Placement, Explanation]:
-        """EXPLAIN: a row a block, then what they add up to."""
+        """Send EXPLAIN, and return one row per block followed by the summary."""
         def source() -> Generator[Placement, None, Explanation]:
             rows = self.rows(deadline, Placement, "EXPLAIN", ref)
             yield from rows

@@ -1,4 +1,4 @@
-"""Where the node is, and the connections to it: a few, each used by one request at a time."""
+"""The client's pool of connections to its node. Each connection serves one request at a time."""
 
 from __future__ import annotations
 
@@ -21,28 +21,28 @@ if TYPE_CHECKING:
 CONNECT_S = 10.0
 PROGRESS_S = 10.0
 IDLE_S = 240.0
-"""The node closes a connection after 300 s without a request; an older one is not used again."""
+"""Connections idle for longer are not reused, because the node closes them after 300 s."""
 AGAIN_S = 0.25
-"""Between two attempts to connect to a node that turns connections away (docs/LIMITS.md)."""
+"""Delay between attempts to connect to a node that is rejecting connections (docs/LIMITS.md)."""
 AGE_S = 60.0
-"""A connection by TLS serves for so long: then a program that runs for months proves itself anew, with what is in the
-folder of certificates by then."""
+"""Maximum age for reusing a TLS connection, so that long-running programs reauthenticate with current certificates."""
 MAX_IDLE = 4
-"""Connections that a client keeps between requests."""
+"""Maximum number of idle connections."""
 SOCKET_NAME = "control.sock"
 SYSTEM_SOCKET = "/run/p2pfs/control.sock"
 
 
 def default_address() -> str:
-    """$P2PFS_NODE, else the control socket of the user's data directory, else that of the service when it runs.
+    """Return $P2PFS_NODE, else the control socket in the user's data directory, else that of a running system service.
 
-    Who may not use the service gets its socket, too, and hears so: only its folder can be seen by everybody.
+    Only the service socket's directory is checked, because everyone can see it. A user without access therefore gets
+    the socket too, and then a permission error.
     """
     given = os.environ.get("P2PFS_NODE")
     if given:
         return given
     base = os.environ.get("XDG_DATA_HOME", "")
-    data_home = base if os.path.isabs(base) else os.path.expanduser("~/.local/share")  # as the node takes it
+    data_home = base if os.path.isabs(base) else os.path.expanduser("~/.local/share")  # same rule as in the node
     own = os.path.join(data_home, "p2pfs", SOCKET_NAME)
     if not os.path.exists(own) and os.path.isdir(os.path.dirname(SYSTEM_SOCKET)):
         return SYSTEM_SOCKET
@@ -50,7 +50,7 @@ def default_address() -> str:
 
 
 def is_socket_path(address: str) -> bool:
-    """True for the path of a control socket, False for HOST:PORT."""
+    """Return True for the path of a control socket, False for HOST:PORT."""
     if "/" in address:
         return True
     _, colon, port = address.rpartition(":")
@@ -58,58 +58,58 @@ def is_socket_path(address: str) -> bool:
 
 
 class ClientTimeouts(Limits):
-    """The protocol's limits, shortened by the deadline of the operation that uses the connection now."""
+    """The protocol's timeouts, capped by the deadline of the operation that is using the connection."""
 
     deadline = Deadline(None)
 
     @property
     def control_answer_s(self) -> float:
-        """Until the first byte of an answer to a control verb."""
+        """Timeout for the first byte of the response to a control verb."""
         return self.deadline.wait_s()
 
     @property
     def bulk_answer_s(self) -> float:
-        """Until the first byte of an answer to another verb."""
+        """Timeout for the first byte of the response to any other verb."""
         return self.deadline.wait_s()
 
     @property
     def part_s(self) -> float:
-        """Until the first byte of the next part."""
+        """Timeout for the first byte of the next part."""
         return self.deadline.wait_s()
 
     @property
     def line_s(self) -> float:
-        """Until the rest of a line that began."""
+        """Timeout for the rest of a line that has begun."""
         return self.deadline.wait_s(PROGRESS_S)
 
     @property
     def progress_s(self) -> float:
-        """Until some progress of a body."""
+        """Timeout for any progress on a body."""
         return self.deadline.wait_s(PROGRESS_S)
 
     @property
     def taking_s(self) -> float:
-        """Until the node takes some of what we send."""
+        """Timeout for the node to accept some of the data being sent."""
         return self.deadline.wait_s(PROGRESS_S)
 
     def whole_body_s(self, length: int) -> float:
-        """How long a body of that length may take."""
+        """Return the timeout for a whole body of this length."""
         return self.deadline.wait_s(super().whole_body_s(length))
 
 
 class Pooled(NamedTuple):
-    """A connection, and the limits that it looks at."""
+    """A pooled connection and its timeouts."""
 
     connection: Connection
     patience: ClientTimeouts
     opened_s: float
     since_s: float
-    """Idle since then."""
+    """When the connection became idle."""
     process: int
-    """Which opened it. After a fork the connection is still there, and its end would be the parent's loss."""
+    """PID of the process that opened it. A forked child must not shut down its parent's connection."""
 
     def close(self) -> None:
-        """Close the connection, in the process that opened it; in another one just let go of it."""
+        """Close the connection if this process opened it. Otherwise only drop the descriptor."""
         if self.process == os.getpid():
             self.connection.close()
         else:
@@ -117,10 +117,10 @@ class Pooled(NamedTuple):
 
 
 class Pool:
-    """Connections to one node, opened when needed. Safe to use from several threads, and on both sides of a fork."""
+    """Connections to one node, opened on demand. Thread-safe and fork-safe."""
 
     def __init__(self, address: str, tls_dir: str | None) -> None:
-        """Raises UsageError when HOST:PORT comes without a folder of certificates."""
+        """Raises UsageError for HOST:PORT without a certificate directory."""
         self.address = address
         self.is_local = is_socket_path(address)
         self.most_idle = MAX_IDLE
@@ -140,8 +140,8 @@ class Pool:
         self._process = os.getpid()
 
     def _begin_after_fork(self) -> None:
-        # The idle connections are our parent's as well, and each of us would read the other's answers: they are
-        # dropped, not closed, which would end them for the parent. A thread of its may have had the lock.
+        # A child shares its parent's idle connections, and the two would read each other's responses. Drop them without
+        # shutting them down for the parent. Replace the lock too, which a parent thread may have held.
         if self._process != os.getpid():
             idle = self._idle
             self._begin()
@@ -150,7 +150,7 @@ class Pool:
 
     @contextlib.contextmanager
     def connection(self, deadline: Deadline) -> Iterator[Connection]:
-        """A connection for one request. One that a failure left out of step is closed, others are used again."""
+        """Borrow a connection for one request. It is reused afterwards, unless a failure left it out of sync."""
         pooled = self._take() or self._open(deadline)
         pooled.patience.deadline = deadline
         try:
@@ -161,10 +161,10 @@ class Pool:
             else:
                 self._give(pooled)
             if isinstance(error, errors.DeadlinePassed):
-                deadline.wait_s()  # If it is the whole operation's time that is over, say that.
+                deadline.wait_s()  # Raises instead if the whole operation has timed out.
             raise
         except BaseException:
-            # Ctrl-C, or a caller who stopped reading in the middle: what is still to come is unknown.
+            # After Ctrl-C, or if the caller stopped reading, the state of the connection is unknown.
             pooled.close()
             raise
         self._give(pooled)
@@ -179,7 +179,7 @@ class Pool:
                     return None
                 pooled = self._idle.pop()
             if self._is_young(pooled) and not pooled.connection.can_read():
-                return pooled  # what an idle one has to say is its end, or nothing that we asked for
+                return pooled  # a readable idle connection is closed or has unsolicited data
             pooled.close()
 
     def _is_young(self, pooled: Pooled) -> bool:
@@ -217,7 +217,7 @@ class Pool:
         return "start one with `p2pfs-node -c FILE` (--help tells more), or say where it is with --node or P2PFS_NODE"
 
     def _connect(self, deadline: Deadline, patience: ClientTimeouts) -> Connection:
-        """A connection. A crowd may have to wait: a node takes so many a second from one address, and has a queue."""
+        """Connect, retrying if rejected: a node limits new connections per address and second, and has a queue."""
         end = time.monotonic() + deadline.left_s()
         while True:
             try:
@@ -231,8 +231,8 @@ class Pool:
     def _tls(self) -> ssl.SSLContext | None:
         if self._tls_dir is None or self.is_local:
             return None
-        # Loaded on demand: `ssl` takes longer to import than a local command takes to run. And for each connection: the
-        # certificate may have been replaced since the last one.
+        # Import late, because importing `ssl` takes longer than a local command. Build a context for each connection,
+        # because the certificate may have been replaced.
         from p2pfs.net.tls import client_context_from_dir
 
         return client_context_from_dir(self._tls_dir)
@@ -248,7 +248,7 @@ class Pool:
 
 
 class Branch(Pool):
-    """What threads use of another pool for work that may have to be cut. All its connections are those of the other."""
+    """A view of another pool whose in-flight requests can be aborted. It has no connections of its own."""
 
     def __init__(self, pool: Pool) -> None:
         super().__init__(pool.address, pool._tls_dir)
@@ -258,7 +258,7 @@ class Branch(Pool):
 
     @contextlib.contextmanager
     def connection(self, deadline: Deadline) -> Iterator[Connection]:
-        """As of the other pool. Raises Unreachable after `cut`."""
+        """Borrow a connection from the underlying pool. Raises Unreachable after `cut`."""
         with self._pool.connection(deadline) as connection:
             with self._guard:
                 if self._is_cut:
@@ -267,11 +267,11 @@ class Branch(Pool):
             try:
                 yield connection
             finally:
-                with self._guard:  # or it might be cut when somebody else has it already
+                with self._guard:  # otherwise `cut` could hit the connection's next user
                     self._in_use.discard(connection)
 
     def cut(self) -> None:
-        """Have every thread that waits for an answer get an Unreachable instead, now."""
+        """Abort all in-flight requests, so that the waiting threads get Unreachable immediately."""
         with self._guard:
             self._is_cut = True
             for connection in self._in_use:

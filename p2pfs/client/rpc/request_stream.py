@@ -1,8 +1,8 @@
-"""One streaming request, STORE or IMPORT: records go out while progress, or an early refusal, comes in.
+"""Sends a streaming STORE or IMPORT request while reading progress or an early error from the node.
 
-Nothing here waits for only one of the two directions for long, so neither end can block the other: before each sending
-the answers that are there are read, and so they are while the node takes nothing (it reads a large file, say: as long
-as it tells its progress we wait), and while a pipe has nothing to give.
+Neither direction is waited on alone for long, so the two ends cannot deadlock. Pending responses are read before each
+send, while a source pipe is empty, and while the node accepts no data. In the last case (it may be reading a large
+file), the client waits as long as the node reports progress.
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from p2pfs.core.protocol import wire
 from p2pfs.net.connection import Connection
 
 ALIVE_S = 15.0
-"""A source that is silent for so long makes us send a sign of life; the node gives up after 60 s without one."""
+"""A keepalive is sent after this long without data. The node gives up after 60 s of silence."""
 GATHER_BYTES = 64 * 1024
-"""So many bytes of small records leave at once."""
+"""Small records are buffered up to this size."""
 
 
 class RequestStream:
-    """One streaming request while its records are sent."""
+    """A streaming request whose records are being sent."""
 
     def __init__(
         self, connection: Connection, deadline: Deadline, verb: str, options: dict[str, Any],
         progress: OnProgress | None, is_local: bool, clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.is_local = is_local
-        """Descriptors can be passed."""
+        """Whether file descriptors can be passed to the node."""
         self.size: int | None = None
-        """Bytes in all, for progress, where they are known beforehand."""
+        """Total bytes for progress reports, if known in advance."""
         self._connection = connection
         self._deadline = deadline
         self._progress = progress
@@ -47,18 +47,18 @@ class RequestStream:
         self._sent_s = clock()
 
     def record(self, name: str, *args: Any, body: bytes | memoryview | None = None, fds: tuple[int, ...] = ()) -> None:
-        """Send a record. Raises what the node answered, when it gave up already."""
+        """Send a record. If the node has already failed the request, raise its error."""
         self.flush()
         self._send(lambda: self._connection.send_record(name, *args, body=body, fds=fds, hear=self._hear))
 
     def gather(self, name: str, *args: Any, body: bytes | None = None) -> None:
-        """Send a small record, together with others of its kind: before the next of another, and as a sign of life."""
+        """Buffer a small record. The buffer is sent when full, before an unbuffered record, or as a keepalive."""
         self._gathered += wire.format_record(name, *args, body=body)
         if len(self._gathered) >= GATHER_BYTES or self._clock() - self._sent_s >= ALIVE_S:
             self.flush()
 
     def flush(self) -> None:
-        """Send what was gathered."""
+        """Send the buffered records."""
         if self._gathered:
             lines, self._gathered = bytes(self._gathered), bytearray()
             self._send(lambda: self._connection.send_records(lines, self._hear))
@@ -68,16 +68,16 @@ class RequestStream:
         try:
             send()
         except errors.Unreachable:
-            # The node closes when it refuses in the middle; its reason came before that and can still be read.
+            # The node closes the connection when it fails a request midway, but its error can still be read.
             if (refusal := self._answer.last_words()) is not None:
                 raise refusal from None
             raise
         self._sent_s = self._clock()
 
     def wait_readable(self, fd: int) -> None:
-        """Wait until a source has something for us, with signs of life to the node meanwhile.
+        """Wait until a source is readable, sending keepalives meanwhile.
 
-        Only what we send counts as one: the node tells its progress all the time, and hears nothing by that.
+        Only sent data resets the keepalive timer, because the node's own progress reports prove nothing to the node.
         """
         while True:
             silence_left_s = self._sent_s + ALIVE_S - self._clock()
@@ -91,12 +91,12 @@ class RequestStream:
                 self._hear()
 
     def stay(self) -> None:
-        """A sign of life when it is time for one: for who works for long between two records."""
+        """Send a keepalive if one is due. Call it during long work between records."""
         if self._clock() - self._sent_s >= ALIVE_S:
             self.record("PART", body=b"")
 
     def _hear(self) -> bool:
-        """Read the answers that came, if any. Raises the node's refusal; a last word before our last record is one."""
+        """Read pending responses and return whether there were any. Raises on an error or a premature final result."""
         has_heard = False
         while self._connection.can_read():
             part = next(self._answer, None)
@@ -113,7 +113,7 @@ class RequestStream:
         return {fd for fd, _ in poll.poll(1000 * wait_s)}
 
     def end(self) -> dict[str, Any]:
-        """After the last record: the node's answer."""
+        """Wait for the node's final result after the last record, and return it."""
         self.flush()
         for part in self._answer:
             self._heard(part)
@@ -132,7 +132,7 @@ class RequestStream:
 def outgoing(
     calls: Calls, verb: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None
 ) -> Iterator[RequestStream]:
-    """A streaming request; if it is left by an exception the connection is closed, and nothing becomes visible."""
+    """Open a streaming request. On an exception the connection is closed, and nothing becomes visible."""
     with calls.pool.connection(deadline) as connection:
         try:
             yield RequestStream(connection, deadline, verb, options, progress, calls.pool.is_local)

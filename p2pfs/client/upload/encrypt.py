@@ -1,4 +1,4 @@
-"""STORE of something that the client encrypts: a file, a stream, or a directory. Nothing plain leaves this process."""
+"""Stores a file, stream or directory with client-side encryption. No plaintext leaves this process."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ from p2pfs.crypt.segments import KEY_BYTES, Cipher, Segment
 from p2pfs.tree import Attributes, Event, Unread, attributes_of, hides_bytes, open_file, reading, scan
 
 CHUNKER = "fixed-1MiB"
-"""A segment is a leaf then, whatever the cluster's setting is."""
+"""Makes each segment exactly one leaf, whatever the cluster's chunker setting is."""
 ROOT = b"-"
-"""The name that a root has on the wire."""
+"""The placeholder name of a root on the wire."""
 
 
 class Root(NamedTuple):
-    """The key of what is stored, and what its link says of it."""
+    """The root key of encrypted content, and the key parameters that go into its link."""
 
     key: bytes
     kind: str = "link"
@@ -44,16 +44,16 @@ class Root(NamedTuple):
     log_n: int = 0
 
     def link(self, cid: CID) -> Link:
-        """The link, once the CID is known."""
+        """Return the link for the stored CID."""
         return Link(cid, (), self.kind, self.key if self.kind == "link" else self.salt, self.log_n)
 
 
 def new_root(secrets: Secrets, kind: str) -> Root:
-    """A key that nothing else has."""
+    """Create a unique root key of the given kind."""
     if kind in ("link", "convergent"):
         return Root(os.urandom(KEY_BYTES))
     salt, log_n = os.urandom(keys.ROOT_SALT_BYTES), keys.SCRYPT_LOG_N if kind == "passphrase" else 0
-    # Any CID does: the key is known before the content's name is.
+    # The key does not depend on the CID, which is not known yet, so any CID will do.
     return Root(secrets.root_key(Link(CID(RAW, b""), (), kind, salt, log_n)), kind, salt, log_n)
 
 
@@ -61,7 +61,7 @@ def store(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], secrets: Secrets, kind: str,
     deadline: Deadline, progress: OnProgress | None, choice: FileSelection,
 ) -> Stored:
-    """STORE of a path or an open file. Without a name given there is none: it would tell nodes what it is."""
+    """Encrypt and store a path or an open file. The pin is unnamed by default, so that nodes do not learn the name."""
     root = new_root(secrets, kind)
     secret = secrets.key_file() if kind == "convergent" else None
     options = {**options, "name": options["name"] or "", "chunker": options["chunker"] or CHUNKER}
@@ -73,7 +73,7 @@ def store(
     first = next(events)
     size = upload_send.size_below(path, choice) if progress is not None else None
     if first.kind == "file":
-        choice.keeps_attributes = False  # nothing is beside it where nodes would not see them
+        choice.keeps_attributes = False  # a single file has no encrypted metadata to hold them
     with outgoing(calls, "STORE", options, deadline, progress) as out:
         out.size = size
         sealer = Sealer(out, secret, choice)
@@ -88,7 +88,7 @@ def _stored(out: RequestStream, sent: tuple[Root, int], choice: FileSelection) -
 
 
 class Sealer:
-    """Seals what one store sends. With `secret`, each file's key is of its content."""
+    """Encrypts and sends the content of one store. With `secret`, file keys are convergent (derived from content)."""
 
     def __init__(self, out: RequestStream, secret: bytes | None, choice: FileSelection) -> None:
         self._out = out
@@ -96,12 +96,12 @@ class Sealer:
         self._choice = choice
         self._group = -1
         self._attributes: Attributes | None = None
-        """Of the last file, when it was read."""
+        """Attributes of the last file, at the time it was read."""
 
-    # --- roots: each returns the root's key and the plain bytes --------------------------------------
+    # --- roots: each method returns the root key and the plaintext size ------------------------------
 
     def open_file(self, file: IO[bytes], root: Root) -> tuple[Root, int]:
-        """A file object: in threads when it is a whole regular file, else as it comes."""
+        """Send a file object, reading it in parallel if it is a whole regular file and sequentially otherwise."""
         fd = upload_send.whole_file(file)
         if fd is not None:
             self._out.size = os.fstat(fd).st_size
@@ -114,12 +114,12 @@ class Sealer:
         return root, pieces.done
 
     def path(self, path: bytes, root: Root) -> tuple[Root, int]:
-        """A regular file."""
+        """Send the regular file at `path` as the root."""
         key, size = self._path(ROOT, path, root.key)
         return root._replace(key=key), size
 
     def tree(self, top: Event, events: Iterable[Event], root: Root) -> tuple[Root, int]:
-        """A directory, `top`, with all in it: files as numbers, 1024 to a folder, then the index that names them."""
+        """Send the tree at `top`: numbered files in directories of 1024, then the index that holds their names."""
         import tempfile
 
         self._out.gather("DIR", ROOT)
@@ -181,7 +181,7 @@ class Sealer:
             os.close(fd)
 
     def _file(self, name: bytes, fd: int, key: bytes, shown: str, path: bytes = b"") -> tuple[bytes, int]:
-        """Send a regular file sealed; the key that it got, and its plain bytes. Raises Refused when it changes."""
+        """Encrypt and send a regular file. Return its key and plaintext size. Raises Refused if it changes."""
         sealed = FileEncryptor(fd, shown, key, self._secret, self._out.stay)
         with InLine(self._out, name, may_be_small=name != ROOT) as file:
             def send(size: int) -> list[int]:
@@ -204,7 +204,7 @@ def _attributes(event: Event) -> Attributes | None:
 # --- streams -----------------------------------------------------------------------------------------
 
 def _stream_jobs(cipher: Cipher, read: Callable[[int], bytes]) -> Iterator[Job]:
-    """One segment is read ahead: only then is it known whether it is the last."""
+    """Yield encryption jobs, reading one segment ahead to know which one is the last."""
     number = start = 0
     data = read(segments.capacity(0))
     while True:
@@ -217,7 +217,7 @@ def _stream_jobs(cipher: Cipher, read: Callable[[int], bytes]) -> Iterator[Job]:
 
 
 class Whole:
-    """Reads a file object in pieces of just the length that is asked for, but for the last."""
+    """Reads a file object in chunks of exactly the requested length, except for the last."""
 
     def __init__(self, out: RequestStream, file: IO[bytes]) -> None:
         self._pieces = upload_send.pieces(out, file)
@@ -225,7 +225,7 @@ class Whole:
         self.done = 0
 
     def read(self, length: int) -> bytes:
-        """So many bytes; fewer only at the end."""
+        """Return `length` bytes, or fewer at the end of the file."""
         gathered = bytearray(self._rest)
         while len(gathered) < length and (piece := next(self._pieces, b"")):
             gathered += piece
@@ -236,24 +236,24 @@ class Whole:
 
 
 class IndexWriter(LinesWriter):
-    """The index, row by row."""
+    """Writes the encrypted index of a directory."""
 
     def __init__(self, cipher: Cipher, file: IO[bytes]) -> None:
         super().__init__(cipher, file, index.head_line())
 
     def add(self, row: Row) -> None:
-        """The next row."""
+        """Append a row to the index."""
         self.add_line(index.row_line(row))
 
 
 class AttributesWriter(LinesWriter):
-    """Modes and times, of the directory itself first."""
+    """Writes the encrypted modes and times of a directory, starting with its own."""
 
     def __init__(self, root_key: bytes, file: IO[bytes], top: Attributes | None) -> None:
         super().__init__(Cipher(attributes.key_of(root_key), new_header()), file, attributes.head_line())
         self.add(top)
 
     def add(self, kept: Attributes | None) -> None:
-        """Those of the next row; none of an end."""
+        """Append the attributes of the next row. None, for the end of a directory, adds nothing."""
         if kept is not None:
             self.add_line(attributes.line(*kept))

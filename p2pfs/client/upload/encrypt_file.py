@@ -1,4 +1,4 @@
-"""A regular file, sealed segment by segment; again when it was written to meanwhile."""
+"""Encrypts a regular file segment by segment, and can start over if the file changed meanwhile."""
 
 from __future__ import annotations
 
@@ -16,37 +16,37 @@ from p2pfs.crypt.segments import PREFIX_BYTES, SALT_BYTES, Cipher, Segment
 from p2pfs.tree import Unread, reading
 
 SPOOL_BYTES = 1024 * 1024
-"""So much of an index, or of digests, stays in memory; more goes to a temporary file without a name.
+"""Bytes of an index or of digests kept in memory. More spills to an anonymous temporary file.
 
-The digests, of convergent files over 32 GiB only, are all that stands there in plain.
+Only digests are written there unencrypted, and only for convergent files over 32 GiB.
 """
 DIGEST_BYTES = 32
 
 
 class FileEncryptor:
-    """An open file and its key. With `secret`, the key is of the content."""
+    """Encrypts one open file. With `secret`, the key is convergent (derived from the content)."""
 
     def __init__(self, fd: int, shown: str, key: bytes, secret: bytes | None, stay: Callable[[], None]) -> None:
-        """`stay` is called while nothing can be sent for long."""
+        """`stay` is called to send keepalives during long periods without output."""
         self.key = key
         self.size = 0
-        """Plain bytes of the last reading."""
+        """Plaintext size in the last pass."""
         self.sums: list[int] = []
-        """Of its segments: they tell whether two readings gave the same."""
+        """Checksums of the segments, which show whether two passes read the same data."""
         self._fd = fd
         self._shown = shown
         self._secret = secret
         self._stay = stay
 
     def pieces(self, size: int) -> Iterator[memoryview]:
-        """The sealed stream of the first bytes. Raises Unread when the file has become shorter."""
+        """Yield the ciphertext of the first `size` bytes. Raises Unread if the file has shrunk."""
         import tempfile
 
         self.size, self.sums = size, [0] * sum(1 for _ in segments.segments(size))
         with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as digests:
             if self._secret is None:
                 cipher = Cipher(self.key, new_header())
-                known: Iterator[bytes] = iter(bytes, None)  # none, for ever
+                known: Iterator[bytes] = iter(bytes, None)  # endless empty digests
             else:
                 self.key = self._content_key(self._secret, size, digests)
                 cipher = Cipher(self.key, keys.header_of_content(self.key))
@@ -55,11 +55,11 @@ class FileEncryptor:
             yield from in_order(partial(self._seal, cipher, *pair) for pair in pairs)
 
     def read_again(self, size: int) -> list[int]:
-        """The sums that the same bytes have now."""
+        """Reread the first `size` bytes and return their current checksums."""
         return [xxhash.xxh3_64_intdigest(self._read(segment)) for segment in segments.segments(size)]
 
     def _content_key(self, secret: bytes, size: int, digests: IO[bytes]) -> bytes:
-        """The first reading. The digest of each segment is kept: the second has to seal just the same bytes."""
+        """Derive the key in a first pass. Segment digests are saved to check that the second encrypts the same data."""
         whole = hashlib.sha256()
         for digest in in_order(partial(self._digest, one) for one in segments.segments(size)):
             whole.update(digest)
@@ -84,7 +84,7 @@ class FileEncryptor:
 
     def _seal(self, cipher: Cipher, segment: Segment, digest: bytes, out: memoryview) -> memoryview:
         data = self._read(segment)
-        # Other bytes under the key and nonce of the first reading would give away both: they are never sealed.
+        # Never encrypt different data under the first pass's key and nonce, because that would leak both plaintexts.
         if digest and hashlib.sha256(data).digest() != digest:
             raise Unread(f"{self._shown} was changed between its two readings; store it again")
         self.sums[segment.number] = xxhash.xxh3_64_intdigest(data)
@@ -92,5 +92,5 @@ class FileEncryptor:
 
 
 def new_header() -> bytes:
-    """Of a stream that there was not before."""
+    """Return a stream header with a fresh random salt and nonce prefix."""
     return segments.new_header(os.urandom(SALT_BYTES + PREFIX_BYTES))

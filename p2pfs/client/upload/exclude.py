@@ -1,4 +1,4 @@
-"""What a caller wants of the directory that he stores: his patterns, beside those in the tree."""
+"""Builds the file selection for a store from the caller's exclude patterns, which add to ignore files in the tree."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ def choose(
     source: object, exclude: str | Iterable[str] = (), exclude_from: Path | Iterable[Path] = (),
     one_file_system: bool = False, strict: bool = True, preserve: bool = False,
 ) -> FileSelection:
-    """As `Client.store` has it. Raises UsageError, NotFound, Refused, ConfigError for a file that is no text."""
+    """Build a selection from the arguments of `Client.store`.
+
+    Raises UsageError, NotFound, Refused, and ConfigError for a pattern file that is not text.
+    """
     patterns = list(_patterns(exclude, exclude_from))
     if patterns and isinstance(source, (str, os.PathLike)):
         with local_errors("the current folder"):
@@ -30,7 +33,7 @@ def choose(
 
 
 def _patterns(exclude: str | Iterable[str], exclude_from: Path | Iterable[Path]) -> Iterator[tuple[str, Sequence[str]]]:
-    """Lines and where they are from, those that outrank others first."""
+    """Yield each source of patterns with its lines, highest precedence first."""
     if given := [exclude] if isinstance(exclude, str) else list(exclude):
         yield "exclude", given
     files = [exclude_from] if isinstance(exclude_from, (str, os.PathLike)) else list(exclude_from)
@@ -41,7 +44,7 @@ def _patterns(exclude: str | Iterable[str], exclude_from: Path | Iterable[Path])
 
 
 def _refuse_whole_paths(where: str, lines: Sequence[str], top: str) -> None:
-    """Other programs take them; here they would leave out nothing, and nobody would notice."""
+    """Reject patterns with an absolute path. Other tools accept them, but here they would silently match nothing."""
     for line in lines:
         if line.startswith(top):
             rest = line[len(top):]

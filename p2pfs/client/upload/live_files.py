@@ -1,4 +1,4 @@
-"""Reading local files that others may write to, for a store that goes on, or that wants all to be as it was."""
+"""Reads local files that may change during a store, which either tolerates changes or, if strict, fails."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from p2pfs.tree import Attributes, Unread, attributes_of, is_same, read_steadily
 T = TypeVar("T")
 
 SMALL_BYTES = wire.MAX_SMALL
-"""Files of a directory up to this size travel as records: cheaper than passing and opening a descriptor for each."""
+"""A directory's files up to this size are sent inline, which is cheaper than passing a descriptor for each."""
 
 
 @contextlib.contextmanager
 def missing(choice: FileSelection, path: bytes) -> Iterator[None]:
-    """What cannot be read inside the block is missed, or raised when nothing may be."""
+    """Record a read error in the block as a skipped file, or raise it if the store is strict."""
     try:
         yield
     except (Unread, errors.NotFound) as error:
@@ -30,7 +30,7 @@ def missing(choice: FileSelection, path: bytes) -> Iterator[None]:
 
 
 def refuse_nothing(choice: FileSelection, count: int) -> None:
-    """Raises Refused when of a directory nothing at all could be read: that is no directory to keep."""
+    """Raise Refused if a directory had unreadable entries and nothing in it could be stored."""
     unread = [one for one in choice.left_out if one.kind == "unread"]
     if unread and not count:
         raise errors.Refused(f"nothing was stored, for nothing could be read: {unread[0].reason}")
@@ -40,7 +40,7 @@ def steadily(
     choice: FileSelection, path: bytes, shown: str, fd: int, read: Callable[[int], T],
     again: Callable[[int], T] | None = None,
 ) -> T:
-    """As `read_steadily`; what is written to all the time is named, or Refused when nothing may be missed."""
+    """Like `read_steadily`, but record a file that keeps changing. A strict store raises Refused on any change."""
     if choice.is_strict:
         before = os.fstat(fd)
         found, is_steady = read(before.st_size), is_same(before, os.fstat(fd))
@@ -55,12 +55,12 @@ def steadily(
 
 
 def changed(shown: str) -> errors.Refused:
-    """What a strict store makes of a file that was written to."""
+    """Return the error that a strict store raises for a modified file."""
     return errors.Refused(f"{shown} was changed while it was read; store it again")
 
 
 def pieces(path: bytes, fd: int, size: int | None) -> Iterator[bytes]:
-    """The first bytes of a file, fewer when it has become shorter; None: all, however many. Raises Unread."""
+    """Yield up to `size` bytes from the start of a file, or all of it if `size` is None. Raises Unread."""
     done = 0
     while size is None or done < size:
         with reading(path):
@@ -72,10 +72,10 @@ def pieces(path: bytes, fd: int, size: int | None) -> Iterator[bytes]:
 
 
 class Summed(Iterable[bytes]):
-    """Pieces that pass, and a checksum of them, which tells whether two readings gave the same."""
+    """Passes chunks through and computes a checksum, which shows whether two passes read the same data."""
 
     def __init__(self, data: Iterable[bytes]) -> None:
-        import xxhash  # here, as few commands read files twice
+        import xxhash  # imported late, since few commands read files twice
 
         self._data = data
         self._hash = xxhash.xxh3_64()
@@ -86,17 +86,17 @@ class Summed(Iterable[bytes]):
             yield piece
 
     def total(self) -> int:
-        """The checksum, once the rest has passed, too."""
+        """Consume the remaining chunks and return the checksum."""
         for _ in self:
             pass
         return self._hash.intdigest()
 
 
 class InLine:
-    """A file whose bytes go to the node: again from its beginning when need be, not at all when it cannot be read."""
+    """Sends a file's bytes inline. The file can be restarted, and is dropped if it cannot be read."""
 
     def __init__(self, out: RequestStream, name: bytes, may_be_small: bool = True, fd: int | None = None) -> None:
-        """`may_be_small`: as one record, when that is enough. `fd`: of which file mode and time are to be kept."""
+        """`may_be_small` allows a single SMALL record. If `fd` is given, its mode and time are stored."""
         self._out = out
         self._name = name
         self._fd = fd
@@ -106,7 +106,7 @@ class InLine:
         self._has_begun = False
 
     def send(self, data: Iterable[bytes | memoryview]) -> None:
-        """All of it: what was sent before does not count."""
+        """Send the whole content, discarding anything sent before."""
         self._drop()
         if self._fd is not None:
             self._attributes = attributes_of(os.fstat(self._fd))

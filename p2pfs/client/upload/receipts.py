@@ -1,4 +1,4 @@
-"""What a store answers, with what the client itself knows of it."""
+"""Combines the node's response to a store with what the client knows about skipped files."""
 
 from __future__ import annotations
 
@@ -12,20 +12,19 @@ from p2pfs.core.file_selection import FileSelection, LeftOut
 
 
 class Stored(Grown, answers.Stored):
-    """The receipt of a store: what is where, durably."""
+    """The result of a store: what was written durably, and where."""
 
     left_out: list[LeftOut] = []  # noqa: RUF012 - each receipt brings its own
-    """What of a directory is not in it, though it was wanted; and files that were written to all the time."""
+    """Selected entries of a directory that could not be stored, and files that kept changing."""
 
     lost: list[str] = []  # noqa: RUF012
-    """`executable` or `private`: what some files are, and what they will not be when they are fetched; `preserve` keeps
-    it."""
+    """Properties of some files (`executable`, `private`) that a download will not restore unless `preserve` is used."""
 
 
 def receipt(answer: dict[str, Any], choice: FileSelection, top: bytes = b"") -> Stored:
-    """The node's answer to a store of what is at `top`. Raises ProtocolError."""
+    """Parse the node's response to a store of the path `top`. Raises ProtocolError."""
     stored = parse(Stored, answer)
-    # The node knows paths from the name of what is stored on.
+    # The node's paths start with the root's name, so replace that with the local path.
     above = os.fsdecode(top)
     by_node = [one._replace(path=above + "".join(one.path.partition("/")[1:])) for one in stored.left_out]
     return stored._replace(left_out=[*choice.left_out, *by_node], lost=choice.lost)

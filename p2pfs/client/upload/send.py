@@ -1,4 +1,5 @@
-"""STORE and IMPORT from the client's side: files, directories and streams as records (`outgoing.py` sends them)."""
+"""The client side of STORE and IMPORT: turns files, directories and streams into records for `rpc/request_stream.py`.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +37,7 @@ def store(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], deadline: Deadline,
     progress: OnProgress | None, choice: FileSelection | None = None,
 ) -> Stored:
-    """STORE of a path, with what is chosen of a directory, or of an open file."""
+    """Store an open file or a path. `choice` selects the entries of a directory."""
     choice = choice or FileSelection()
     if isinstance(source, (str, os.PathLike)):
         path = local_path(source)
@@ -46,7 +47,7 @@ def store(
     else:
         send = functools.partial(_store_open_file, calls, source, options, deadline, progress)
     if not choice.is_strict and calls.pool.is_local:
-        with contextlib.suppress(errors.UnknownVerb):  # an older node refuses files that change
+        with contextlib.suppress(errors.UnknownVerb):  # an older node cannot store files that change
             return send(choice, is_live=True)
     try:
         return send(choice.again(), is_live=False)
@@ -61,7 +62,7 @@ def _store_path(
     is_live: bool,
 ) -> Stored:
     events = scan(path, choice)
-    # What cannot be stored at all is refused before a node is asked.
+    # Reject a path that cannot be stored at all before contacting a node.
     first = next(events)
     size = size_below(path, choice) if progress is not None else None
     with outgoing(calls, "STORE", options, deadline, progress) as out:
@@ -87,7 +88,7 @@ def _store_open_file(
 
 
 def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
-    """What an object is called that is made of a source. Raises UsageError for a directory, and without a name."""
+    """Return the full object name for a source. Raises UsageError for a directory, or if no key can be derived."""
     path = local_path(source) if isinstance(source, (str, os.PathLike)) else None
     if path is not None and os.path.isdir(path):
         raise errors.UsageError(f"{show(os.fsencode(path))} is a directory, and an object is a file: name one")
@@ -102,7 +103,7 @@ def import_car(
     calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], deadline: Deadline,
     progress: OnProgress | None,
 ) -> Imported:
-    """IMPORT of a path or an open file."""
+    """Import a CAR from a path or an open file."""
     with contextlib.ExitStack() as stack:
         shown = None
         if isinstance(source, (str, os.PathLike)):
@@ -116,12 +117,12 @@ def import_car(
 
 
 def size_below(path: str, choice: FileSelection) -> int:
-    """Bytes of all files that a scan of the path comes to."""
+    """Return the total size of the selected files at or below the path."""
     return sum(event.size for event in scan(path, choice.again()))
 
 
 def send_open_file(out: RequestStream, file: IO[bytes]) -> None:
-    """A file object as the node record: the node reads a regular file by itself, anything else is streamed."""
+    """Send a file object as the root. A local node reads a regular file itself; anything else is streamed."""
     fd = whole_file(file) if out.is_local else None
     if fd is not None:
         out.size = os.fstat(fd).st_size
@@ -132,7 +133,7 @@ def send_open_file(out: RequestStream, file: IO[bytes]) -> None:
 
 
 def whole_file(file: IO[bytes]) -> int | None:
-    """The descriptor of a regular file that is open for reading, at its start, and of a size that the system knows."""
+    """Return the descriptor if this is a readable regular file of known size at position 0, otherwise None."""
     raw = _plain(file)
     if raw is None or not raw.readable():
         return None
@@ -143,29 +144,29 @@ def whole_file(file: IO[bytes]) -> int | None:
 
 
 def _plain(file: IO[bytes]) -> io.FileIO | None:
-    """What a file object reads from, where that is a descriptor and nothing else.
+    """Return the underlying FileIO if the object reads directly from a descriptor, otherwise None.
 
-    Any other object may have none (a member of a tar, a file that `Client.open` gave), or give other bytes than it has.
+    Other objects may have no descriptor (a tar member, a file from `Client.open`), or may transform its bytes.
     """
     raw = file.raw if type(file) is io.BufferedReader else file
     return raw if type(raw) is io.FileIO else None
 
 
 def send_stream(out: RequestStream, file: IO[bytes], shown: str | None = None) -> None:
-    """What a file object still gives, as PARTs and END; memory stays at one PART."""
+    """Send the rest of a file object as PART records and END, with one PART in memory at a time."""
     for piece in pieces(out, file, shown):
         out.record("PART", body=piece)
     out.record("END")
 
 
 def pieces(out: RequestStream, file: IO[bytes], shown: str | None = None) -> Iterator[bytes]:
-    """What a file object still gives, in pieces as they come, with signs of life to the node meanwhile.
+    """Yield the rest of a file object as data arrives, sending keepalives meanwhile.
 
-    What the system refuses is raised as NotFound or Refused where the file is one that we opened, `shown` so; the
-    errors of a caller's own object are his.
+    If the client opened the file, `shown` is its name, and OS errors become NotFound or Refused. Errors from a caller's
+    own object propagate unchanged.
     """
     fd = _descriptor(file)
-    # These two return what is there, where read() of other objects waits until a whole PART is.
+    # These two return the available data, whereas read() of other objects blocks until a whole PART is there.
     read = file.read1 if isinstance(file, io.BufferedReader) else file.read
     while True:
         if fd is not None:
@@ -183,16 +184,16 @@ def pieces(out: RequestStream, file: IO[bytes], shown: str | None = None) -> Ite
 
 
 def _descriptor(file: IO[bytes]) -> int | None:
-    """What can be waited for before a read; other objects may hold bytes that their descriptor knows nothing of."""
+    """Return a descriptor to poll before reading, or None if the object may buffer data that polling would miss."""
     if type(file) is io.BufferedReader and type(file.raw) is socket.SocketIO:
-        # By TLS more may have come than the descriptor says.
+        # A TLS socket may have buffered data that its descriptor does not show.
         return None if hasattr(file.raw._sock, "pending") else file.fileno()  # type: ignore[attr-defined]
     raw = _plain(file)
     if raw is None:
         return None
     fd = raw.fileno()
     if stat.S_ISFIFO(os.fstat(fd).st_mode):
-        # A wider pipe means fewer and larger PARTs; an unprivileged process may be out of its allowance.
+        # A larger pipe buffer gives fewer, larger PARTs. An unprivileged process may have reached its limit.
         with contextlib.suppress(OSError):
             fcntl.fcntl(fd, fcntl.F_SETPIPE_SZ, wire.MAX_PART)
     return fd

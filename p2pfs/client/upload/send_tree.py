@@ -1,4 +1,4 @@
-"""A path on its way to the node: a file, a link, or a directory with all below it."""
+"""Sends a local file, symbolic link or directory tree to the node."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from p2pfs.tree import Event, Unread, attributes_of, hides_bytes, is_same, open_
 
 
 class TreeSender:
-    """Sends what a scan comes to as a node record."""
+    """Converts the events of a scan into STORE records."""
 
     def __init__(self, out: RequestStream, choice: FileSelection) -> None:
         self._out = out
         self._choice = choice
 
     def send(self, events: Iterable[Event]) -> None:
-        """Raises what `tree.scan` does, and Refused; also when nothing in a directory could be read."""
+        """Send all events. Raises what `tree.scan` raises, and Refused, also if nothing in a directory was readable."""
         depth = count = 0
         for event in events:
             if self._choice.keeps_attributes and event.found is not None and event.kind != "file":
@@ -47,7 +47,7 @@ class TreeSender:
                     self._choice.miss(event.path, error)
 
     def _file(self, event: Event, is_root: bool) -> None:
-        """A regular file: by descriptor where that can be passed, but for small ones of many."""
+        """Send a regular file, by descriptor where possible. Small files in a directory are sent inline."""
         fd = open_file(event.path)
         try:
             if not is_root and self._is_sent_at_once(event, fd):
@@ -70,7 +70,7 @@ class TreeSender:
             os.close(fd)
 
     def _is_sent_at_once(self, event: Event, fd: int) -> bool:
-        """What most files are: small, and nobody writes to them. All others take more care."""
+        """Try the fast path for a small file that is not changing, and return whether it was sent."""
         found = os.fstat(fd)
         if found.st_size > SMALL_BYTES:
             return False
