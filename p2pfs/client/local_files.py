@@ -86,9 +86,7 @@ def name_for(ref: str, cid: CID, pins: list[str]) -> str:
 
 
 class Sha256:
-    """Verifies a whole file against a `sha256:` REF. Block hashes do not prove it, and any member can write the
-    catalog.
-    """
+    """Verifies a file against a `sha256:` REF, which block hashes do not prove and any member could have forged."""
 
     def __init__(self, ref: str) -> None:
         self._ref = ref
@@ -219,8 +217,7 @@ def _open_part(path: str, mode: int) -> int:
 
 
 def let_in(name: str | bytes, folder: int | None = None) -> None:
-    """Restore the owner's access to an entry that an earlier run gave a restrictive mode. That mode is set again later.
-    """
+    """Give the owner access to an entry that an earlier run gave a restrictive mode. The mode is set again later."""
     try:
         fd = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
     except OSError:

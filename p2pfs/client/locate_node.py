@@ -33,7 +33,9 @@ def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings])
     return found
 
 
-def _either(given: NodeLocation, cluster: str | None, names: tuple[str, str], read: Callable[[], Settings]) -> NodeLocation:
+def _either(
+    given: NodeLocation, cluster: str | None, names: tuple[str, str], read: Callable[[], Settings]
+) -> NodeLocation:
     """Resolve one source, which gives either a node or a cluster name."""
     if not cluster:
         return given

@@ -208,8 +208,7 @@ class Invited(NamedTuple):
 
 class _AccessToken(NamedTuple):
     token: str
-    """The value for `Authorization: Bearer TOKEN`. It is a secret: anyone who has it has its rights until it expires.
-    """
+    """The secret for `Authorization: Bearer TOKEN`. Anyone who has it has its rights until it expires."""
     id: str
     """The ID to pass to `revoke`."""
     role: str

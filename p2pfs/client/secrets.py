@@ -35,8 +35,7 @@ class Secrets:
         return self._settings
 
     def kind(self, encrypt: bool | str | None) -> str | None:
-        """Return the key source (one of KINDS) for a store, or None for no encryption. Raises UsageError, ConfigError.
-        """
+        """Return a store's key source (one of KINDS), or None for no encryption. Raises UsageError, ConfigError."""
         if encrypt is None:
             encrypt = self.settings.encrypt == "always"
         if encrypt is True:
@@ -60,8 +59,7 @@ class Secrets:
         return self._last[2]
 
     def key_file(self) -> bytes:
-        """Return the key file's secret. Raises UsageError if none is set, NotFound, or Refused for loose permissions.
-        """
+        """Return the key file's secret. Raises UsageError if unset, NotFound, or Refused for loose permissions."""
         if self._secret is None:
             path = self._key_file or self.settings.key_file
             if path is None:
@@ -85,8 +83,7 @@ class Secrets:
 
 
 def read_secret_file(path: str) -> bytes:
-    """Read a file that must be private to its owner. Raises NotFound, or Refused (with the fix) if it is not private.
-    """
+    """Read a secret file. Raises NotFound, or Refused (with the fix) if it is not private to its owner."""
     with local_errors(path), open(path, "rb", buffering=0) as file:
         found = os.fstat(file.fileno())
         if stat.S_ISDIR(found.st_mode) or found.st_mode & 0o077 or found.st_uid not in (os.geteuid(), 0):

@@ -49,8 +49,7 @@ class RecoveryApi(ClientBase):
         self, path: str | os.PathLike[str], scope: str | None = None, *, force: bool = False,
         report: OnRow | None = None, progress: OnProgress | None = None,
     ) -> Merged:
-        """Merge a backup into the cluster. `path` is its directory, one of its dumps or a stopped node's data
-        directory.
+        """Merge a backup into the cluster, from its directory, one of its dumps or a stopped node's data directory.
 
         The import deletes nothing and can be repeated. Newer objects and differing settings are replaced only with
         `force`, and then become conflicts; locked versions are never replaced. `report` receives the outcome of each
@@ -64,8 +63,7 @@ class RecoveryApi(ClientBase):
             return Importer(self._calls, self._deadline(), name, report, progress).run(limit, bool(force))
 
     def conflicts(self, scope: str | None = None, *, history: str | None = None) -> Iterator[Conflict]:
-        """Stream acknowledged changes that exist only in a discarded ledger history, and rows displaced by a restore.
-        """
+        """Stream acknowledged changes that only a discarded ledger history had, and rows displaced by a restore."""
         return (parse(Conflict, row) for row in self._conflicts("list", scope, history))
 
     def restore_conflicts(

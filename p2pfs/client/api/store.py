@@ -72,12 +72,13 @@ class StoreApi(NamesApi):
         if kind is not None:
             from p2pfs.client.upload import encrypt as upload_encrypt
 
-            return upload_encrypt.store(self._calls, source, options, self._secrets, kind, self._deadline(), progress, choice)
+            return upload_encrypt.store(
+                self._calls, source, options, self._secrets, kind, self._deadline(), progress, choice
+            )
         return send.store(self._calls, source, options, self._deadline(), progress, choice)
 
     def _is_name_of_pin(self, name: str) -> bool:
-        """Return whether an `s3://` name means a pin. Such pins must exist, so that a mistyped bucket stays an error.
-        """
+        """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
         bucket = split_name(name)[0]
         try:
             if bucket in [it.name for it in self.buckets()]:

@@ -38,8 +38,7 @@ class SealedFile(NamedTuple):
 
 
 def find_file(calls: Calls, ref: str, key: bytes, deadline: Deadline, size: int | None = None) -> SealedFile:
-    """Look up the encrypted file at a node's REF. Raises Corrupt if it is not one, or does not have the given `size`.
-    """
+    """Look up the encrypted file at a node's REF. Raises Corrupt if it is not one, or its size is not `size`."""
     parts = calls.parts(deadline, ReadEnd, "READ", ref, 0, HEADER_BYTES)
     header = b"".join(parts)
     end = parts.end

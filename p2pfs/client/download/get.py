@@ -79,9 +79,7 @@ def update(
 
 
 def choose_target(ref: str, found: Stat, path: str | None) -> str:
-    """Return the destination: `path`, a name inside it if it is a directory, or by default one in the current
-    directory.
-    """
+    """Return `path`, or a name inside it if it is a directory. The default is a name in the current directory."""
     if path is None:
         return local_files.name_for(ref, found.cid, found.pins)
     if not path:

@@ -68,8 +68,7 @@ def sealed_parts(load: Load, cid: CID, size: int, cipher: Cipher) -> Iterator[Pa
 
 
 def missing(fd: int, wanted: Iterable[Part], right: Callable[[int], object]) -> Iterator[tuple[int, int]]:
-    """Yield merged (start, stop) ranges that are missing or wrong. `right` is called with each correct range's length.
-    """
+    """Yield merged (start, stop) ranges that are missing or wrong. `right` gets the length of each correct range."""
     held = os.fstat(fd).st_size
     start = stop = 0
     for part in wanted:

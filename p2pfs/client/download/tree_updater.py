@@ -66,8 +66,7 @@ class TreeUpdater(Replacer):
                 os.close(level.fd)
 
     def unknown(self, tags: Iterable[tuple[bytes, bytes, int]]) -> Iterator[tuple[bytes, bytes, int]]:
-        """Yield the (CID or tag, name, anything) tuples not known to be up to date. Most files end in this fast path.
-        """
+        """Yield the (CID or tag, name, anything) tuples not known to be up to date. This fast path drops most files."""
         level, has = self._levels[-1], self.known.has
         there, left = level.there, level.left
         for one in tags:

@@ -1,5 +1,4 @@
-"""Implements `get --update`, which synchronizes a local directory with a stored one by fetching only the differences.
-"""
+"""Implements `get --update`, which synchronizes a local directory with a stored one, fetching only differences."""
 
 from __future__ import annotations
 

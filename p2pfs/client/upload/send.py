@@ -1,5 +1,4 @@
-"""The client side of STORE and IMPORT: turns files, directories and streams into records for `rpc/request_stream.py`.
-"""
+"""Turns files, directories and streams into STORE and IMPORT records, which `rpc/request_stream.py` sends."""
 
 from __future__ import annotations
 
@@ -58,8 +57,8 @@ def store(
 
 
 def _store_path(
-    calls: Calls, path: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None, choice: FileSelection,
-    is_live: bool,
+    calls: Calls, path: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
+    choice: FileSelection, is_live: bool,
 ) -> Stored:
     events = scan(path, choice)
     # Reject a path that cannot be stored at all before contacting a node.
