@@ -1,13 +1,13 @@
-"""The catalog on disk: all pins, in one SQLite file that belongs to one process.
+"""Stores the catalog of all pins in one SQLite file, which one process owns.
 
-WAL with synchronous=FULL: what `merge` returned survives a power loss. The file is locked as long as it is
-open. A damaged one is moved to quarantine and begun anew, for the journal beside it (`store.meta.catalog_dump`) and the other
-nodes can fill it again.
+The database uses WAL mode with synchronous=FULL, so whatever `merge` returned survives a power loss. The file is locked
+while it is open. A damaged file is quarantined and replaced by an empty one, which is refilled from the journal
+(`catalog_dump.py`) and from other nodes.
 
-Blocking, plain Python, for one native thread at a time.
+Calls block, and only one native thread may use a catalog at a time.
 """
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import functools
@@ -28,26 +28,26 @@ from p2pfs.store.meta.catalog_schema import has_begun, open_database, quarantine
 log = logging.getLogger(__name__)
 
 MERGE_BATCH = 10_000
-"""Records of one transaction; a longer merge is as durable, and holds less at once."""
+"""Records per transaction. A longer merge is split, which is equally durable and buffers less."""
 MAX_RECORDS = 2_000_000
-"""Records that a catalog takes when nothing else is said."""
+"""The default limit on the number of records."""
 PAGE = 1000
-"""Records of one step of writing the journal anew."""
+"""Records per step of a journal rewrite."""
 ANEW = "anew"
-"""Key: `yes` when the catalog lost records; to be asked by `lacks_records`."""
+"""The metadata key that is `yes` if the catalog has lost records. Read it through `lacks_records`."""
 COMPARED = "compared."
-"""Key, with a member's id: when the catalog was last equal to that member's."""
+"""A metadata key prefix, followed by a member id: when the catalog was last in sync with that member's."""
 _PURGED = "purged_until"
 ACCEPT_LOSS = "catalog.accept-loss"
-"""A file that the operator creates beside the catalog: at the next start, records that are lost are given up."""
+"""A file that the operator creates next to the catalog, so that the next start gives up on lost records."""
 MAX_CHECKED_AT_START = 50_000
-"""A catalog with more records would delay the start by seconds: the node's first audit checks it."""
+"""Checking more records would delay startup by seconds, so the node's first audit checks a larger catalog."""
 _MIN_LINES = 1000
-"""A journal is not rewritten for less."""
+"""A journal is not compacted to save fewer lines than this."""
 
 
 class Counts(NamedTuple):
-    """Records in the catalog."""
+    """The number of records in the catalog."""
 
     live: int
     removed: int
@@ -55,36 +55,36 @@ class Counts(NamedTuple):
 
 
 class Digests(NamedTuple):
-    """What two nodes compare."""
+    """The summary that two nodes compare during anti-entropy."""
 
     buckets: list[int]
-    """For each bucket the XOR of its records' digests."""
+    """For each partition, the XOR of its records' digests."""
     purged_ms: int
-    """Tombstones from before this time are gone (milliseconds since 1970); 0: none ever went."""
+    """Tombstones older than this (milliseconds since 1970) have been purged. 0 if there has been no purge."""
 
 
 class Catalog(CatalogReader):
-    """The catalog in `path`, made when there is none.
+    """The catalog at `path`, created if it does not exist.
 
-    Raises Refused when another process has it open, when it is another program's, or when a later p2pfs wrote
-    it; NoSpace when it cannot be made.
+    Raises Refused if another process has the file open, or if another program or a newer p2pfs wrote it. Raises NoSpace
+    if it cannot be created.
     """
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         self.quarantined: Path | None = None
-        """Where the damaged file went that was found here; the node should then sync, and tell the operator."""
+        """Where a damaged database was moved. If set, the node should run anti-entropy and alert the operator."""
         self.is_new = False
-        """There was none, or only a damaged one, and nobody said (`keep_journal`) that it was filled again."""
+        """The database was missing or damaged, and `keep_journal` has not yet marked it as refilled."""
         self.max_records = MAX_RECORDS
-        """More records of new roots or names are left out; those that are here may change, so that `rm` goes on."""
+        """At this size, records with new keys are dropped. Existing ones can still change, so `rm` works."""
         self.left_out = 0
-        """Records that were, since the start."""
+        """The number of records dropped because of `max_records` since startup."""
         self._journal: CatalogJournal | None = None
         self._is_filling = False
-        """`begin_anew` put a new file in the place of the damaged one, and could not fill it yet."""
+        """`begin_anew` has replaced the damaged file but has not yet been able to fill the new one."""
         self._damaged_fingerprint = 0
-        """What the fingerprint was before that."""
+        """The fingerprint of the catalog before it was replaced."""
         self._open()
 
     def _open(self) -> None:
@@ -103,7 +103,7 @@ class Catalog(CatalogReader):
         self._db, self.is_new = open_database(self.path)
         try:
             self._digests, self._counts = self._scan()
-            # A node reads these before it can act on damage.
+            # Read these now, because a node needs them before it is able to handle damage.
             self.newest_stamp()
             self.recall_all("")
             if sum(self._counts) <= MAX_CHECKED_AT_START:
@@ -127,7 +127,7 @@ class Catalog(CatalogReader):
         return digests, [records - removed, removed]
 
     def close(self) -> None:
-        """Make the journal current, fold the log into the file, let go of both. Raises NoSpace, closed all the same."""
+        """Update the journal, checkpoint the WAL and close both files. Raises NoSpace, but closes regardless."""
         try:
             if self._journal is not None and not self.is_damaged:
                 self.tend_journal()
@@ -138,10 +138,11 @@ class Catalog(CatalogReader):
             self._db.close()
 
     def begin_anew(self) -> None:
-        """After damage that a query met: quarantine the file, and fill a new one from the journal. Raises NoSpace.
+        """Quarantine a database that a query found damaged, and rebuild it from the journal. Raises NoSpace.
 
-        What the journal lacks has to come from other nodes, as after a start. After a failure the catalog still counts
-        as damaged, and the next call goes on: an empty one must not pass for all that there was.
+        Records missing from the journal must come from other nodes, as after a restart. After a failure the catalog
+        stays marked as damaged and the next call resumes, so that an empty catalog is never mistaken for a complete
+        one.
         """
         self._db.close()
         self.is_damaged = True
@@ -153,17 +154,17 @@ class Catalog(CatalogReader):
         self._is_filling = True
         self._open()
         self.is_damaged = False
-        journal, self._journal = self._journal, None  # what is read from it is not added to it
+        journal, self._journal = self._journal, None  # do not append replayed records to the journal
         try:
             self._fill(journal)
         except BaseException:
-            self._is_filling = not self.is_damaged  # a new file that is broken, too, has to go as well
+            self._is_filling = not self.is_damaged  # if the new file is damaged too, it must also be replaced
             self._journal, self.is_damaged = journal, True
             raise
         self._is_filling = False
 
     def _fill(self, journal: CatalogJournal | None) -> None:
-        # Until it is filled again: should the node be killed in the middle, nothing here knows what the blocks are.
+        # Mark the catalog as incomplete first. If the node is killed midway, live blocks would look unreferenced.
         self.remember(ANEW, "yes")
         if journal is None:
             return
@@ -180,24 +181,24 @@ class Catalog(CatalogReader):
             self.remember(ANEW, "no")
 
     def _salvage(self) -> int:
-        """After the journal: merge what is intact in the damaged file; how many records the journal lacked."""
+        """Merge the intact records of the damaged file, after the journal. Return how many the journal missed."""
         found = len(self.merge(salvage(self.quarantined))) if self.quarantined else 0
         if found:
             log.warning("%d records that the catalog's journal lacks were salvaged from %s", found, self.quarantined)
-            self._note_loss()  # it may lack the damaged ones, too
+            self._note_loss()  # the journal may be missing the damaged records too
         return found
 
     def lacks_records(self) -> bool:
-        """Some were lost, or a new file is not filled yet: blocks that no pin wants may be wanted all the same."""
+        """Return whether records were lost or a new file is still unfilled, so unreferenced blocks may be live."""
         return self.is_new or self._is_incomplete
 
     def remember(self, key: str, value: str) -> None:
-        """Keep a small text, durably, in the place of the one before. Raises NoSpace."""
+        """Durably set a metadata value. Raises NoSpace."""
         super().remember(key, value)
         if key == ANEW and self._is_incomplete != (value == "yes"):
             self._is_incomplete = value == "yes"
             if self._journal is not None:
-                self._journal.spoil()  # its header has the note, too
+                self._journal.spoil()  # the journal's header stores this value too
 
     def check(self) -> Iterator[int]:
         """Verify the database as `CatalogReader.check` does, and then the journal, which `tend_journal` repairs."""
@@ -208,9 +209,9 @@ class Catalog(CatalogReader):
     # --- pins ---------------------------------------------------------------------------------------
 
     def merge(self, pins: Iterable[Pin]) -> list[Pin]:
-        """Take the records that are newer than those here; returns them. Durable on return. Raises NoSpace.
+        """Durably store the records that are newer than the local ones, and return them. Raises NoSpace.
 
-        Tombstones that were purged do not come back, except over a live record. A full catalog takes no new ones.
+        A purged tombstone is accepted again only if it replaces a live record. A full catalog accepts no new keys.
         """
         changed: list[Pin] = []
         batch: list[Pin] = []
@@ -250,9 +251,9 @@ class Catalog(CatalogReader):
         return True
 
     def settle(self, now_ms: int) -> list[Pin]:
-        """Make tombstones of some pins that have expired by then; returns those that changed, none when all is done.
+        """Turn a batch of expired pins into tombstones. Return the changed pins, or an empty list when done.
 
-        Should the clock have been ahead, they are live again. What other nodes compare does not change by it.
+        Pins that expired only because the clock was ahead become live again. The anti-entropy digests do not change.
         """
         due = self._select("removed = 0 AND expires IS NOT NULL AND expires <= ? LIMIT ?", now_ms, PAGE)
         not_due = self._select("removed = 1 AND expires IS NOT NULL AND expires > ? LIMIT ?", now_ms, PAGE)
@@ -269,9 +270,9 @@ class Catalog(CatalogReader):
         return changed
 
     def purge(self, until_ms: int) -> int:
-        """Let go of the tombstones from before that time, and of those that come later; how many went. Durable."""
+        """Durably delete the tombstones older than `until_ms`, reject them in future, and return the count deleted."""
         digests, gone = list(self._digests), 0
-        purged_ms = max(until_ms, self._purged_ms)  # the larger one was given by a clock that was ahead
+        purged_ms = max(until_ms, self._purged_ms)  # a larger previous value came from a clock that was ahead
         with self._transaction():
             where, args = "removed AND stamp < ? AND (expires IS NULL OR expires < ?)", (stamp_of(until_ms), until_ms)
             for pin in self._each(where, *args):
@@ -286,24 +287,24 @@ class Catalog(CatalogReader):
         return gone
 
     def digests(self) -> Digests:
-        """What to compare with another node by; kept in memory."""
+        """Return the digests for anti-entropy, from memory."""
         return Digests(list(self._digests), self._purged_ms)
 
     def counts(self) -> Counts:
-        """How many records there are; kept in memory."""
+        """Return the record counts, from memory."""
         return Counts(*self._counts)
 
     @property
     def is_full(self) -> bool:
-        """No record of a new root or name is taken."""
+        """Whether records with a new root or name are dropped."""
         return sum(self._counts) >= self.max_records
 
     # --- the journal --------------------------------------------------------------------------------
 
     def keep_journal(self, path: Path) -> None:
-        """From now on add to that file what is merged; what there was to read in it was read. Raises NoSpace.
+        """Append all future merges to the journal at `path`, which must have been replayed already. Raises NoSpace.
 
-        It is taken as it is when its header has the catalog's fingerprint; `tend_journal` writes it anew otherwise.
+        The file is reused if its header has the catalog's fingerprint. Otherwise `tend_journal` rewrites it.
         """
         if self.is_new:
             with self._errors():
@@ -315,19 +316,19 @@ class Catalog(CatalogReader):
         return functools.reduce(operator.xor, self._digests)
 
     def _fingerprint(self) -> int:
-        """Changes with every record, and when records turn out to be lost."""
+        """Return a value that changes with every record, and when records are found to be lost."""
         return self._digest_of_all() ^ self._is_incomplete
 
     def tend_journal(self) -> None:
-        """Write the journal anew if it is not current or mostly history. Raises NoSpace."""
+        """Rewrite the journal if it is out of date or consists mostly of obsolete lines. Raises NoSpace."""
         for _ in self.journal_steps():
             pass
 
     def journal_steps(self) -> Iterator[int]:
-        """`tend_journal` in steps of some 15 ms, each a positive number; other calls may come between them.
+        """Run `tend_journal` in steps of about 15 ms, each yielding a positive number. Other calls may interleave.
 
-        All of them take 1.5 s for 100,000 records, but only when that many lines came: what a record costs does not
-        grow.
+        A rewrite takes 1.5 s for 100,000 records, but is due only after as many appended lines, so the amortized cost
+        per record is constant.
         """
         journal = self._journal
         if journal is None or self.is_damaged:
@@ -338,17 +339,17 @@ class Catalog(CatalogReader):
             yield from journal.rewrite(self._pages(), records, notes)
 
     def _pages(self) -> Iterator[list[Pin]]:
-        """All records; one that changes meanwhile may be as it was before."""
+        """Yield all records in pages. A record that changes meanwhile may appear in its old state."""
         last = (b"", "")
         while page := self._select("(cid, name) > (?, ?) ORDER BY cid, name LIMIT ?", *last, PAGE):
             yield page
             last = (page[-1].cid.encode(), page[-1].name)
 
     def read_snapshot(self, path: Path) -> tuple[int, bool]:
-        """Merge a snapshot and its journal, as far as they can be read. Raises NotFound, NoSpace.
+        """Merge whatever is readable of a snapshot and its journal. Raises NotFound, NoSpace.
 
-        Returns the number of records that were news, and whether the file is complete. If it is not, and the database
-        needed it, the catalog lacks records from now on; a file with lines that are lost goes to quarantine.
+        Returns the number of records that changed the catalog, and whether the file is complete. If it is incomplete
+        and the database needed it, the catalog is marked as missing records, and a file with lost lines is quarantined.
         """
         bad: list[str] = []
         meta: dict[str, str] = {}
@@ -373,17 +374,18 @@ class Catalog(CatalogReader):
         return changed, is_whole
 
     def _not_purged(self, pins: Iterable[Pin], meta: Mapping[str, str]) -> Iterator[Pin]:
-        """A journal from before the last purge has pins whose tombstones are gone: these must not come back."""
+        """Skip pins from a journal that predates the last purge if their tombstones may have been purged."""
         for pin in pins:
             is_older = _number(meta.get(_PURGED, "")) < self._purged_ms
             if not (is_older and ms_of(pin.stamp) < self._purged_ms) or self.lacks_records():
                 yield pin
 
     def refill(self, path: Path) -> int | None:
-        """At a start: merge the journal unless it is equal to the database, which may be new or an older copy.
+        """Merge the journal at startup unless it matches the database, which may be new or an older copy.
 
-        Returns the number of records that were news; None when there is no journal, or the database did not need it.
-        A complete one with news is what a catalog that lacks records had lost: somebody put it back. Raises NoSpace.
+        Returns the number of records that changed the catalog, or None if the journal is absent or was not needed. If a
+        complete journal adds records to an incomplete catalog, it is taken to be a restored copy of what was lost, and
+        the catalog counts as complete again. Raises NoSpace.
         """
         try:
             restored = self._catch_up(path)
@@ -408,7 +410,7 @@ class Catalog(CatalogReader):
         if not signal.exists():
             return
         try:
-            signal.unlink()  # first: it must not apply to a later loss
+            signal.unlink()  # first, so that it cannot apply to a later loss
         except OSError as error:
             raise disk_error(f"cannot remove {signal}", error) from error
         if self._is_incomplete and not self.is_new:
@@ -416,15 +418,15 @@ class Catalog(CatalogReader):
             self.remember(ANEW, "no")
 
     def keep_sights(self, until_ms: Mapping[str, int], of: Path | None) -> None:
-        """Write down what was seen of others, by key of COMPARED; unless this catalog was begun anew since then.
+        """Save the times of the last sync with other members, by COMPARED key, unless the catalog was since rebuilt.
 
-        `of`: what `quarantined` was when that was seen.
+        `of` is the value that `quarantined` had when the times were observed.
         """
         if self.quarantined == of:
             self.remember_all({key: str(ms) for key, ms in until_ms.items()})
 
     def _note_loss(self) -> None:
-        """Records were lost. What is not here need not have been removed: nobody may conclude that from what we saw."""
+        """Record a loss and reset the sync and purge times, because an absent record no longer implies a removal."""
         self.remember(ANEW, "yes")
         with self._transaction():
             self._db.execute("DELETE FROM meta WHERE key = ? OR key GLOB ?", (_PURGED, f"{COMPARED}*"))
@@ -438,5 +440,5 @@ class Catalog(CatalogReader):
 
 
 def _number(text: str) -> int:
-    """Milliseconds in a note of the journal; 0 for anything else."""
+    """Parse a millisecond value from the journal's header. Return 0 if it is invalid."""
     return int(text) if text.isdigit() and len(text) < 16 else 0

@@ -1,15 +1,16 @@
-"""The catalog as text (`catalog.jsonl`), for a node that is alone with a broken database, and for people.
+"""Maintains `catalog.jsonl`, a text copy of the catalog for people and for a lone node with a damaged database.
 
-One JSON object a line. The first is a header, `{"format": "p2pfs-catalog", "meta": {...}, "records": N, "version": 2,
-..., "whole": 1}`; N records follow as `core.meta.pins` writes them, tombstones among them, each with a checksum: the
-snapshot. Then, as a journal, each record that was merged since; where one could not be added, `whole` is 0 until the
-file is written anew. Whoever reads it merges all records in any order; the newest of each key holds anyway.
+The file has one JSON object per line. The first is a header, `{"format": "p2pfs-catalog", "meta": {...}, "records": N,
+"version": 2, ..., "whole": 1}`. The snapshot follows: N records, including tombstones, in the format of
+`core.meta.pins` and each with a checksum. Then comes the journal: every record merged since. If an append fails,
+`whole` is 0 until the file is rewritten. A reader may merge the records in any order, since the newest for each key
+wins.
 
-The header's `state` is overwritten after each append. It shows a truncated file, and it tells at a start, without
-reading the records, whether file and database have the same content.
+The header's `state` is overwritten after each append. It reveals truncation, and at startup it shows whether the file
+matches the database without reading the records.
 
-These lines are not synced, since the database was. A second SQLite file would not do instead: what damages one, a bad
-disk or a hand that treats it as text, may damage the next.
+Appends are not synced, because the database already was. A second SQLite file would be no substitute: whatever damages
+one, such as a bad disk or a tool that treats it as text, may damage the other.
 """
 
 from __future__ import annotations
@@ -35,62 +36,63 @@ log = logging.getLogger(__name__)
 
 FORMAT = "p2pfs-catalog"
 VERSION = 2
-"""Version 1 had no journal and no `meta`; it is read as well."""
+"""Version 1, which had no journal and no `meta`, can still be read."""
 _WHOLE, _NOT_WHOLE = b'"whole": 1}\n', b'"whole": 0}\n'
-"""How a header ends. One digit is overwritten where it lies: that takes no room, which may be what lacks."""
+"""The two endings of a header. The digit is overwritten in place, which works even on a full disk."""
 MAX_LINE = 1024 * 1024
-"""Bytes of a line that is read; a record has at most some 8 KiB."""
+"""The longest line that is read, in bytes. A record takes at most about 8 KiB."""
 MAX_HEADER = 16 * 1024 * 1024
-"""The same of the first one: its notes take some 100 bytes for each member that this node ever compared with, and up to
-170 for each of the thousands that others may tell of."""
+"""The longest header, in bytes. Its metadata takes about 100 bytes for each member that this node ever synced with, and
+up to 170 for each of the thousands that other nodes may report.
+"""
 _STATE = re.compile(rb'"state": "([0-9a-f]{16}) ([0-9a-f]{16}) ([0-9a-f]{32})", "whole": [01]}\n\Z')
 CHECKED_BYTES = 1024 * 1024
-"""Of one step of `CatalogJournal.check`."""
+"""Bytes verified per step of `CatalogJournal.check`."""
 SYNC_BYTES = 8 * 1024 * 1024
-"""A snapshot is synced each so often, so that its end does not take long."""
+"""A snapshot is synced after this many bytes, so that the final sync is short."""
 
 
 class DumpState(NamedTuple):
-    """The file after the last write that left it equal to the catalog."""
+    """The state of the file after the last write that left it matching the catalog."""
 
     size: int
-    """Bytes."""
+    """The file size in bytes."""
     lines: int
-    """Records."""
+    """The number of records."""
     fingerprint: int
-    """Of the catalog, 128 bits."""
+    """The catalog's 128-bit fingerprint."""
 
     def encode(self) -> bytes:
-        """Always of the same length, so that it can be overwritten in place."""
+        """Encode the state at a fixed length, so that it can be overwritten in place."""
         return b"%016x %016x %032x" % self
 
 
 class Header(NamedTuple):
-    """The first line."""
+    """The parsed first line of the file."""
 
     meta: dict[str, str]
     is_whole: bool
     state: DumpState | None
-    """None in a file of an older version."""
+    """None in a file written by an older version."""
     state_offset: int
 
 
 class CatalogDump:
-    """A file of records that takes the place of the one at `path` when it is complete. Every call raises NoSpace."""
+    """Writes a snapshot that replaces the file at `path` once it is complete. Any write may raise NoSpace."""
 
     def __init__(self, path: Path, count: int, meta: Mapping[str, str]) -> None:
-        """`count`: how many records there are now; more may be added, of those that come meanwhile."""
+        """`count` is the current number of records. Records that are merged meanwhile may be added as well."""
         self._path = path
         self._temporary = path.with_name(path.name + TEMP_ENDING)
         self.lines = 0
-        """Records that were added."""
+        """The number of records added."""
         self._unsynced = 0
         with self._errors():
             self._file = open(self._temporary, "wb")  # noqa: SIM115  closed by close()
             self._state_offset = _state_offset(self._file.write(_header(count, meta)))
 
     def add(self, pins: Iterable[Pin]) -> None:
-        """Add records."""
+        """Append records, syncing after every SYNC_BYTES."""
         with self._errors():
             for pin in pins:
                 self._unsynced += self._file.write(_line(pin))
@@ -104,7 +106,7 @@ class CatalogDump:
         self._unsynced = 0
 
     def finish(self, fingerprint: int = 0) -> DumpState:
-        """Replace the other file. Durable on return. `fingerprint`: of the catalog whose records were added."""
+        """Durably replace the target file. `fingerprint` is that of the catalog whose records were added."""
         with self._errors():
             state = DumpState(self._file.tell(), self.lines, fingerprint)
             self._file.seek(self._state_offset)
@@ -116,11 +118,11 @@ class CatalogDump:
         return state
 
     def close(self) -> None:
-        """Without `finish`, nothing is left of it."""
+        """Discard the snapshot unless `finish` was called."""
         if not self._file.closed:
-            with contextlib.suppress(OSError):  # what was not written yet, on a full disk
+            with contextlib.suppress(OSError):  # flushing the buffer fails on a full disk
                 self._file.close()
-            with contextlib.suppress(OSError):  # on a disk that is read-only by now; the next one overwrites it
+            with contextlib.suppress(OSError):  # the disk may be read-only; the next snapshot overwrites it
                 self._temporary.unlink()
 
     @contextlib.contextmanager
@@ -132,7 +134,7 @@ class CatalogDump:
 
 
 def write_snapshot(path: Path, pins: Iterable[Pin], count: int, meta: Mapping[str, str] | None = None) -> None:
-    """Replace the file with these `count` records, or leave it as it was. Durable on return. Raises NoSpace."""
+    """Atomically and durably replace the file with these `count` records. Raises NoSpace."""
     with contextlib.closing(CatalogDump(path, count, meta or {})) as snapshot:
         snapshot.add(pins)
         snapshot.finish()
@@ -157,7 +159,7 @@ def _checksum(meta: object) -> str:
 
 
 def read_header(path: Path) -> Header | None:
-    """None when the file is missing, or its first line cannot be used."""
+    """Return the header, or None if the file is missing or its first line is unusable."""
     try:
         with path.open("rb") as file:
             return _parse_header(path, file.readline(MAX_HEADER), _reject)
@@ -170,7 +172,7 @@ def _reject(problem: str) -> None:
 
 
 def current_state(path: Path, fingerprint: int) -> DumpState | None:
-    """The state of the file, if it was last written for a catalog with this fingerprint and has not changed in size."""
+    """Return the file's state if it is complete, matches this fingerprint and has its recorded size, or else None."""
     header = read_header(path)
     if header is None or header.state is None or not header.is_whole:
         return None
@@ -180,12 +182,12 @@ def current_state(path: Path, fingerprint: int) -> DumpState | None:
 def read_snapshot(
     path: Path, on_bad: Callable[[str], None], on_meta: Callable[[dict[str, str]], None] = lambda meta: None
 ) -> Iterator[Pin]:
-    """The records, in the order of the file; the header's `meta` is told before.
+    """Yield the records in file order, after passing the header's `meta` to `on_meta`.
 
-    `on_bad` is told of each line that is damaged, and when some were never written or are cut off; the others still
-    count. A last line without an end, beyond the size in the header, is that of an interrupted write. Where the disk
-    fails, it is told so, and that is all there is. Raises NotFound without a file; Malformed when something else or of
-    a later version.
+    `on_bad` is called for each damaged line and if records are missing or truncated. The other records are still
+    yielded. An unterminated last line beyond the size in the header is an interrupted write and is ignored. A disk
+    error is passed to `on_bad` and ends the iteration. Raises NotFound if there is no file, and Malformed if it is not
+    a snapshot or has a newer version.
     """
     try:
         fd = os.open(path, os.O_RDONLY)
@@ -242,26 +244,26 @@ def _parse_header(path: Path, line: bytes, on_bad: Callable[[str], None]) -> Hea
 
 
 class CatalogJournal:
-    """Appends to a snapshot. What is durable is the database: nothing is synced here, and no failure stops a merge."""
+    """Appends records to a snapshot. The database provides durability, so appends never sync or fail a merge."""
 
     def __init__(self, path: Path, fingerprint: Callable[[], int]) -> None:
-        """`fingerprint`: that of the catalog, as it is when asked."""
+        """`fingerprint` returns the catalog's current fingerprint."""
         self.path = path
         self._fingerprint = fingerprint
         state = current_state(path, fingerprint())
         self.lines = state.lines if state else 0
-        """Records in the file; meaningful while it is current."""
+        """The number of records in the file. Valid only while `is_current`."""
         self._size = state.size if state else 0
         self.is_current = state is not None
-        """All that the catalog knows is in it; if not, it wants to be rewritten."""
+        """Whether the file has everything in the catalog. If not, it needs a rewrite."""
         self._fd: int | None = None
         self._header: Header | None = None
-        """Of the open file."""
+        """The header of the open file."""
         self._next: CatalogDump | None = None
-        """What is being written to replace it."""
+        """The replacement snapshot, while a rewrite is in progress."""
 
     def append(self, pins: Collection[Pin]) -> None:
-        """Add records, in one write. A failure is logged and makes the journal one that is not current, or whole."""
+        """Append records in one write. A failure is logged and marks the journal as out of date and incomplete."""
         if self._next is not None:
             try:
                 self._next.add(pins)
@@ -273,7 +275,7 @@ class CatalogJournal:
             fd = self._open()
             before = os.fstat(fd)
             if not before.st_nlink:
-                self._let_go()  # what is there now, or comes, is another file: that one lacks these records
+                self._let_go()  # any file now or later at this path is missing these records
                 raise OSError(errno.ENOENT, "it was removed")
             if os.pwrite(fd, data, before.st_size) != len(data):
                 os.ftruncate(fd, before.st_size)
@@ -287,7 +289,7 @@ class CatalogJournal:
             self._mark()
 
     def _write_state(self, fd: int, size: int, appended: int) -> None:
-        """After an append to a file of `size` bytes. Raises OSError."""
+        """Update the header after an append to a file of `size` bytes. Raises OSError."""
         if not self.is_current:
             return
         if self._header is None or size != self._size:
@@ -296,7 +298,7 @@ class CatalogJournal:
         os.pwrite(fd, DumpState(self._size, self.lines, self._fingerprint()).encode(), self._header.state_offset)
 
     def check(self) -> Iterator[int]:
-        """Verify the file in steps, each a positive number; a damaged one is no longer current."""
+        """Verify the file in steps, each yielding a positive number. A damaged file is marked as out of date."""
         if not self.is_current:
             return
         try:
@@ -313,7 +315,7 @@ class CatalogJournal:
             self.spoil()
 
     def _mark(self) -> None:
-        """Say in the file that it is not whole: read before it is written anew, it must not pass for it."""
+        """Mark the file as incomplete in its header, in case it is read before the next rewrite."""
         try:
             fd = self._open()
             header = os.pread(fd, MAX_HEADER, 0).partition(b"\n")[0] + b"\n"
@@ -328,17 +330,17 @@ class CatalogJournal:
             self._fd = os.open(self.path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o666)
             size = os.fstat(self._fd).st_size
             if not size:
-                os.pwrite(self._fd, _header(0, {}, _NOT_WHOLE), 0)  # nobody knows what was in it
+                os.pwrite(self._fd, _header(0, {}, _NOT_WHOLE), 0)  # its previous content is unknown
             elif os.pread(self._fd, 1, size - 1) != b"\n":
                 os.pwrite(self._fd, b"\n", size)
             self._header = read_header(self.path)
         return self._fd
 
     def rewrite(self, pages: Iterable[list[Pin]], count: int, meta: Mapping[str, str]) -> Iterator[int]:
-        """Make a snapshot of these records the file, a page at a time; what is appended meanwhile is in it, too.
+        """Replace the file with a snapshot of these records, one page per step, including concurrent appends.
 
-        Yields the number of records that are written; the file is replaced, durably, at the end. Raises NoSpace, and
-        the file is as it was. To begin again ends it, and so does `spoil`.
+        Yields the number of records written so far, and replaces the file durably at the end. Raises NoSpace, leaving
+        the file unchanged. Another `rewrite` or `spoil` cancels this one.
         """
         self._abandon()
         mine = self._next = CatalogDump(self.path, count, meta)
@@ -357,7 +359,7 @@ class CatalogJournal:
                 self._abandon()
 
     def spoil(self) -> None:
-        """It holds what the catalog no longer knows: it wants to be rewritten, from the beginning."""
+        """Mark the file as out of date and cancel any rewrite, so that it is rewritten from the start."""
         self.is_current = False
         self._abandon()
 
@@ -374,7 +376,7 @@ class CatalogJournal:
             raise errors.NoSpace(f"cannot sync the catalog's journal {self.path}: {error.strerror}") from error
 
     def close(self) -> None:
-        """Nothing is appended any more."""
+        """Close the file and cancel any rewrite."""
         self._abandon()
         self._let_go()
 

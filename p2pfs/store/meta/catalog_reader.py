@@ -1,11 +1,10 @@
-"""Reading the catalog's records, and the notes beside them; what SQLite says when it cannot.
+"""Queries the catalog's records and key-value metadata, and translates SQLite errors.
 
-Each record is compared with its digest, and each note with its copy, before it is returned.
-
-Blocking, plain Python, for one native thread at a time.
+Before it is returned, each record is verified against its digest and each metadata value against its copy in an index.
+Calls block, and only one native thread may use a reader at a time.
 """
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import logging
@@ -24,12 +23,12 @@ from p2pfs.store.meta.catalog_schema import FAILURES, IS_HIDDEN, IS_HIDDEN_BY_EX
 log = logging.getLogger(__name__)
 
 _PARTS = ("NOT removed", "removed")
-"""Each has an index by age."""
+"""Conditions for live pins and tombstones. Each has its own index by stamp."""
 CHECKED = 250
-"""Records of one step of `check`."""
+"""Records per step of `check`."""
 COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires"
 _ROW = f"{COLUMNS}, digest, {IS_HIDDEN_BY_EXPIRY}"
-"""What `_verified` takes, of a record called `row`."""
+"""The columns that `_verified` expects, for a record aliased as `row`."""
 _NEWEST_FIRST = "ORDER BY stamp DESC, cid, name LIMIT ?"
 _OF_NAME = "FROM pins AS other WHERE other.name = row.name AND NOT other.removed"
 _VERSIONS = f"""CASE
@@ -37,7 +36,7 @@ _VERSIONS = f"""CASE
     WHEN row.name = '' OR ? THEN 1
     WHEN row.cid = (SELECT cid {_OF_NAME} ORDER BY stamp DESC LIMIT 1) THEN (SELECT count(*) {_OF_NAME})
     ELSE 0 END"""
-"""Of a name whose newest pin this is; 0 for those that are not asked for."""
+"""SQL for the number of versions of a name if `row` is its newest pin, or 0 if `row` is not to be listed."""
 _KEPT = "FROM pins WHERE name = :name AND removed AND (stamp >= :since OR expires >= :ms)"
 _GONE_VERSIONS = f"""SELECT CASE
     WHEN :name != :pattern AND :name NOT GLOB :pattern THEN 0
@@ -45,47 +44,45 @@ _GONE_VERSIONS = f"""SELECT CASE
     WHEN EXISTS (SELECT 1 FROM pins WHERE name = :name AND NOT removed) THEN 0
     WHEN EXISTS (SELECT 1 {_KEPT} AND (created, stamp) > (:created, :stamp)) THEN 0
     ELSE (SELECT count(*) {_KEPT}) END"""
-"""As _VERSIONS, of a name that no live pin has, for the tombstone of what was stored last."""
+"""Like _VERSIONS, for a name without live pins and the tombstone of its last stored version."""
 
 
 class CatalogReader:
-    """The readable half of the catalog in `path`, which `Catalog` opens. Every call raises Corrupt on damage."""
+    """The query methods of the catalog at `path`, which `Catalog` opens. Every call raises Corrupt on damage."""
 
     _db: sqlite3.Connection
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.is_damaged = False
-        """A query found the file broken: only `begin_anew` helps."""
+        """A query found the file damaged. Only `begin_anew` recovers from that."""
 
     def oldest_removed(self) -> Pin | None:
-        """The oldest tombstone, of those that somebody wrote if there are any."""
+        """Return the oldest tombstone, preferring explicit removals to expired pins."""
         written = self._select("removed AND expires IS NULL ORDER BY stamp LIMIT 1")
         return next(iter(written or self._select("removed AND expires IS NOT NULL ORDER BY expires LIMIT 1")), None)
 
     def pins(self, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
-        """A page of the live pins, newest first (by stamp, then CID and name); `after` is the last of the
-        page before.
+        """Return a page of live pins, newest first (by stamp, then CID and name). `after` ends the previous page.
 
-        Pins that change meanwhile move to the front: no page shows one twice, and none that stays is left
-        out.
+        Pins that change during paging move to the front, so none appears twice and no unchanged pin is skipped.
         """
         return self._page("NOT removed", (), after, limit)
 
     def named(self, name: str, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
-        """A page of the live pins of a name, newest first; `after` as for `pins`."""
+        """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
         return self._page("name = ? AND NOT removed", (name,), after, limit) if _is_text(name) else []
 
     def look(
         self, after: Pin | None, count: int, pattern: str = "*", is_each: bool = False
     ) -> tuple[list[tuple[Pin, int]], Pin | None]:
-        """Of the next `count` live pins, newest first, those that are the newest of a name which the pattern fits.
+        """Scan the next `count` live pins, newest first, for the newest pin of each name that matches the pattern.
 
-        Each with the number of that name's pins; what has no name stands for itself, and so does every pin with
-        `is_each`. Then the last one that was looked at, for `after`; None: there are no more. So no step takes long,
-        however few fit.
+        Returns the matches, each with its name's number of versions, and the cursor for `after` (None at the end). An
+        unnamed pin is listed on its own, as is every pin with `is_each`. Bounding the scan keeps each call short,
+        however few pins match.
         """
-        pattern = pattern.replace("[!", "[^")  # as shells write it, and SQLite does
+        pattern = pattern.replace("[!", "[^")  # convert the shell's negation to SQLite's
         where, args = _after("NOT removed", (), after)
         query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {_NEWEST_FIRST}) AS row"
         with self._errors():
@@ -94,7 +91,7 @@ class CatalogReader:
             return found, self._verified(rows[-1]) if len(rows) == count else None
 
     def names_from(self, start: str, limit: int) -> list[str]:
-        """Names of live pins that begin so, in their order: some, and the last one. So all begin as these do."""
+        """Return the first `limit` live pin names with this prefix, plus the last, which gives their common prefix."""
         if not _is_text(start):
             return []
         fitting = "FROM pins WHERE NOT removed AND name > '' AND name >= ? AND name < ? ORDER BY name"
@@ -110,10 +107,9 @@ class CatalogReader:
     def removed_since(
         self, ms: int, after: Pin | None = None, limit: int = 1000, name: str | None = None
     ) -> list[Pin]:
-        """A page of the tombstones that are such since `ms` or later, newest first; `after` as for `pins`.
+        """Return a page of the pins removed at `ms` or later, newest first, optionally only those with `name`.
 
-        Pins that were stored before, and have expired since, are on pages of their own behind the others. With a `name`
-        of that one only.
+        `after` is as for `pins`. Pins that were stored before `ms` and have expired since come last, on separate pages.
         """
         if name is not None and not _is_text(name):
             return []
@@ -128,9 +124,9 @@ class CatalogReader:
     def look_removed(
         self, ms: int, after: Pin | None, count: int, pattern: str = "*"
     ) -> tuple[list[tuple[Pin, int]], Pin | None]:
-        """As `look`, of the names that are gone: their versions that were removed at `ms` or later.
+        """Like `look`, for names without live pins. Counts the versions that were removed at `ms` or later.
 
-        The order is that of `removed_since`. A name fits itself, too, whatever it means as a pattern.
+        The order is that of `removed_since`. A name also matches itself literally, whatever it means as a pattern.
         """
         page = self.removed_since(ms, after, count) if _is_text(pattern) else []
         wish = {"pattern": pattern.replace("[!", "[^"), "ms": ms, "since": stamp_of(ms)}
@@ -148,28 +144,28 @@ class CatalogReader:
         return self._select(f"{where} {_NEWEST_FIRST}", *args, limit)
 
     def record(self, key: Key) -> Pin | None:
-        """The record of a key, a tombstone too."""
+        """Return the record for a key, which may be a tombstone."""
         return next(iter(self._select("cid = ? AND name = ?", key[0].encode(), key[1])), None)
 
     def find_name(self, name: str) -> Pin | None:
-        """The newest live pin of that name."""
+        """Return the newest live pin with this name."""
         if not name or not _is_text(name):
             return None
         return next(iter(self._select("name = ? AND NOT removed ORDER BY stamp DESC LIMIT 1", name)), None)
 
     def find_cid(self, cid: CID) -> list[Pin]:
-        """All live pins of a root, newest first."""
+        """Return all live pins of a root, newest first."""
         return self._select("cid = ? AND NOT removed ORDER BY stamp DESC, name", cid.encode())
 
     def find_sha256(self, digest: str) -> Pin | None:
-        """The newest live pin of a file with that plain SHA-256, in lower-case hex."""
+        """Return the newest live pin of a file whose content has this SHA-256 (lowercase hex)."""
         where = "sha256 = ? AND sha256 IS NOT NULL AND NOT removed ORDER BY stamp DESC LIMIT 1"
         return next(iter(self._select(where, digest)), None)
 
     def find_removed(self, *, cid: CID | None = None, name: str = "", sha256: str = "") -> list[Pin]:
-        """The tombstones of a root, or of a name, or of a file's SHA-256 (lower-case hex); newest first.
+        """Return the tombstones for a root, a name or a file's SHA-256 (lowercase hex), newest first.
 
-        A SHA-256 is looked for in all tombstones: this is for the rare case that somebody wants one back.
+        A search by SHA-256 scans all tombstones, which is acceptable because restoring a pin is rare.
         """
         order = "removed ORDER BY stamp DESC, cid, name"
         if cid is not None:
@@ -179,32 +175,32 @@ class CatalogReader:
         return self._select(f"name = ? AND {order}", name) if name and _is_text(name) else []
 
     def bucket(self, number: int) -> list[Pin]:
-        """All records of a bucket, tombstones among them, by CID and name."""
+        """Return all records of an anti-entropy partition, including tombstones, by CID and name."""
         return self._select("bucket = ? ORDER BY cid, name", number)
 
     def bucket_digests(self, number: int) -> set[bytes]:
-        """The digests of its records."""
+        """Return the digests of a partition's records."""
         with self._errors():
             return {digest for (digest,) in self._db.execute("SELECT digest FROM pins WHERE bucket = ?", (number,))}
 
     def pick(self, number: int, digests: Iterable[bytes]) -> list[Pin]:
-        """The records of a bucket that have these digests, as far as there are such."""
+        """Return the records of a partition that have these digests, skipping unknown digests."""
         return [pin for digest in digests for pin in self._select("bucket = ? AND digest = ?", number, digest)]
 
     def differences(self, number: int, theirs: set[bytes]) -> tuple[list[Pin], set[bytes]]:
-        """Of a bucket: the records whose digests are not among theirs, and those of theirs that no record has."""
+        """Diff a partition against a peer's digests. Return the records only we have, and the digests only it has."""
         ours = self.bucket_digests(number)
         return self.pick(number, ours - theirs), theirs - ours
 
     def newest_stamp(self) -> int:
-        """The largest stamp of any record, 0 without one: where the node's clock has to go on."""
+        """Return the largest stamp of any record, or 0 if there is none. The node's clock resumes from it."""
         newest = (self._select(f"{which} ORDER BY stamp DESC LIMIT 1") for which in _PARTS)
         return max((pin.stamp for found in newest for pin in found), default=0)
 
     def check(self) -> Iterator[int]:
-        """Verify every note and record, and that queries find them, in steps of some 10 ms, each a positive number.
+        """Verify all metadata, records and index entries in steps of about 10 ms, each yielding a positive number.
 
-        All of them take 4 s of CPU time for 100,000 records; other calls may come between. A step raises Corrupt.
+        This takes 4 s of CPU time for 100,000 records. Other calls may interleave. Any step may raise Corrupt.
         """
         with self._errors():
             self._db.execute("PRAGMA shrink_memory")  # cached pages would hide damage in the file
@@ -225,7 +221,7 @@ class CatalogReader:
             yield len(rows)
 
     def _check_count(self) -> None:
-        """A record that is gone from the table is still in the indexes."""
+        """Detect records that were lost from the table, which are still counted in the indexes."""
         with self._errors():
             in_table, in_index = (
                 self._db.execute(f"SELECT count(cid) FROM pins INDEXED BY {index}").fetchone()[0]
@@ -242,18 +238,18 @@ class CatalogReader:
             yield from map(self._verified, self._db.execute(f"SELECT {_ROW} FROM pins AS row WHERE {where}", args))
 
     def _verified(self, row: tuple[Any, ...]) -> Pin:
-        """The record in a row that begins with _ROW. Raises Corrupt."""
+        """Verify and return the record in a row that starts with _ROW. Raises Corrupt."""
         pin = _intact(row)
         if pin is None or row[12]:
             raise self._damage(f"the record {ascii(row[1])[:80]} is not as it was written")
         return pin
 
     def recall(self, key: str) -> str | None:
-        """What was remembered under the key."""
+        """Return the metadata value for a key, or None."""
         return self._notes("key = ?", key).get(key)
 
     def recall_all(self, prefix: str) -> dict[str, str]:
-        """What was remembered under keys that begin so."""
+        """Return all metadata whose keys have this prefix."""
         return self._notes("substr(key, 1, ?) = ?", len(prefix), prefix)
 
     def _notes(self, where: str, *args: Any) -> dict[str, str]:
@@ -267,11 +263,11 @@ class CatalogReader:
         return notes
 
     def remember(self, key: str, value: str) -> None:
-        """Keep a small text, durably, in the place of the one before. Raises NoSpace."""
+        """Durably set a metadata value. Raises NoSpace."""
         self.remember_all({key: value})
 
     def remember_all(self, notes: Mapping[str, str]) -> None:
-        """As `remember`, for all or none of them."""
+        """Like `remember`, for several values in one transaction."""
         with self._transaction():
             self._db.executemany("INSERT OR REPLACE INTO meta VALUES (?, ?)", notes.items())
 
@@ -304,18 +300,18 @@ class CatalogReader:
 
 
 def _intact(row: tuple[Any, ...]) -> Pin | None:
-    """The record in a row of COLUMNS and `digest`; None when they do not match."""
+    """Return the record in a row of COLUMNS and `digest`, or None if it does not match the digest."""
     name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, digest = row[1:12]
     try:
         cid = CID.decode(row[0])
         pin = Pin(cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires)
         return pin if removed in (0, 1) and record_digest(pin).to_bytes(DIGEST_BYTES, "big") == digest else None
-    except (errors.BadCid, TypeError, UnicodeEncodeError):  # damage can change the type of a column, too
+    except (errors.BadCid, TypeError, UnicodeEncodeError):  # damage can also change a column's type
         return None
 
 
 def salvage(path: Path) -> Iterator[Pin]:
-    """The intact records of a damaged database, from both ends of its table up to the damage. Changes nothing there."""
+    """Yield the intact records of a damaged database, scanning from both ends up to the damage. Read-only."""
     for order in ("cid, name", "cid DESC, name DESC"):
         try:
             with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as db:
@@ -328,7 +324,7 @@ def salvage(path: Path) -> Iterator[Pin]:
 
 
 def _after(where: str, args: tuple[Any, ...], last: Pin | None) -> tuple[str, tuple[Any, ...]]:
-    """The condition for what comes behind a pin in the order of _NEWEST_FIRST."""
+    """Extend a WHERE clause to select the rows after `last` in _NEWEST_FIRST order."""
     if last is None:
         return where, args
     after = (last.stamp, last.stamp, last.cid.encode(), last.name)
@@ -336,7 +332,7 @@ def _after(where: str, args: tuple[Any, ...], last: Pin | None) -> tuple[str, tu
 
 
 def _is_text(name: str) -> bool:
-    """Can it be written as UTF-8? SQLite takes nothing else, and no pin is called otherwise."""
+    """Return whether the name can be encoded as UTF-8. SQLite accepts nothing else, so no pin has any other name."""
     try:
         name.encode("utf-8")
     except UnicodeEncodeError:

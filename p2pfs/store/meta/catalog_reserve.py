@@ -1,8 +1,7 @@
-"""Room for removing pins when not a byte of the disk is free any more: for that is what makes room.
+"""Preallocates space for the catalog, so that pins can be removed to free space on a completely full disk.
 
-A change of the catalog is written to SQLite's log, and from there to its file. Pages of both that are there already,
-and are used again, take thousands of changes. A clean stop removes the log; so beside it there is a file to give up at
-the next start.
+A change is written to SQLite's WAL and from there to the database file. Reusing preallocated pages in both allows
+thousands of changes. A clean shutdown deletes the WAL, so there is also a reserve file, which the next start deletes.
 """
 
 from __future__ import annotations
@@ -13,28 +12,28 @@ import sqlite3
 from pathlib import Path
 
 ROOM_PAGES = 128
-"""So many pages of the file are free, and so many of the log taken, before it is used again from its begin."""
+"""The number of free pages to keep in the database, and of WAL pages to fill before the WAL is reused."""
 RESERVE_BYTES = 2 * 1024 * 1024
 _PAGE_BYTES = 4096
 _SPARE_PAGES = 16
-"""For what making room takes itself, in the log and for its index."""
+"""The overhead of preallocation itself, in the WAL and its index."""
 _MIN_PAGES = 16
-"""Fewer would not take the removal of one pin."""
+"""Removing one pin needs at least this many pages."""
 
 
 def keep_room(db: sqlite3.Connection, path: Path) -> None:
-    """Take room in the file and in its log, and then for the reserve; as much of it as the disk has."""
+    """Preallocate space in the database and its WAL, then for the reserve file, as far as the disk allows."""
     reserve = reserve_of(path)
     db.execute(f"PRAGMA wal_autocheckpoint = {ROOM_PAGES}")
-    with contextlib.suppress(sqlite3.OperationalError):  # the disk is full already
-        db.execute("DROP TABLE IF EXISTS room")  # left when a node was killed below
+    with contextlib.suppress(sqlite3.OperationalError):  # the disk is already full
+        db.execute("DROP TABLE IF EXISTS room")  # left over if a node was killed in `_take_room`
         if _has_room(db, path) or _take_room(db, _affordable(db, path)):
             with contextlib.suppress(OSError), reserve.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
 
 
 def reserve_of(path: Path) -> Path:
-    """The file beside the database that a start gives up."""
+    """Return the path of the database's reserve file, which is deleted at startup to free space."""
     return path.with_name(path.name + ".reserve")
 
 
@@ -49,16 +48,16 @@ def _has_room(db: sqlite3.Connection, path: Path) -> bool:
 
 
 def _affordable(db: sqlite3.Connection, path: Path) -> int:
-    """How many pages may be taken: each is one of the log, and one of the file where none is free there."""
+    """Return how many pages can be preallocated. Each needs a WAL page, and a database page unless one is free."""
     disk = os.statvfs(path.parent)
     left = disk.f_bavail * disk.f_frsize // _PAGE_BYTES - _SPARE_PAGES
     return min(2 * ROOM_PAGES, left, (left + _free_pages(db)) // 2)
 
 
 def _take_room(db: sqlite3.Connection, pages: int) -> bool:
-    """Fill pages of the log and of the file, and let go of them. False when that would be too few to be of use.
+    """Fill and then free pages of the WAL and the database. Return False if `pages` is too few to be useful.
 
-    In two transactions: SQLite does not write pages that are made and given up in one.
+    This takes two transactions, because SQLite does not write pages that are allocated and freed in the same one.
     """
     if pages < _MIN_PAGES:
         db.execute("PRAGMA wal_autocheckpoint = 1")

@@ -1,6 +1,6 @@
-"""Open the catalog's SQLite file: locked for this process, checked, with its tables; or say what is wrong with it."""
+"""Opens, locks and checks the catalog's SQLite file, defines its schema, and classifies SQLite errors."""
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import os
@@ -15,7 +15,7 @@ from p2pfs.store.meta.catalog_reserve import keep_room, reserve_of
 
 SCHEMA = 1
 APPLICATION_ID = 0x70327066
-"""`p2pf`: what `file` shows, and what tells the catalog from another program's database."""
+"""`p2pf` in ASCII. `file` shows it, and it distinguishes the catalog from other programs' databases."""
 _TABLES = """
 CREATE TABLE pins (
     cid BLOB NOT NULL, name TEXT NOT NULL, size INTEGER NOT NULL, sha256 TEXT, replicas INTEGER NOT NULL,
@@ -29,22 +29,23 @@ CREATE INDEX pins_by_sha256 ON pins (sha256, stamp DESC) WHERE NOT removed AND s
 CREATE INDEX pins_by_bucket ON pins (bucket, digest);
 """
 FRESH = "fresh"
-"""Key of `meta`: the tables were made, and nobody said yet that what there was to read into them is there."""
+"""A `meta` key that is present from the creation of the tables until their initial load is confirmed."""
 _LATER = """
 CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS tombstones_by_age ON pins (stamp DESC, cid, name) WHERE removed;
 CREATE INDEX IF NOT EXISTS tombstones_by_name ON pins (name, created, stamp) WHERE removed;
 CREATE INDEX IF NOT EXISTS meta_copy ON meta (key, value);
 """
-"""Came after the first release. A version that does not know them can use the file all the same: no new SCHEMA.
+"""Added after the first release. Older versions can still use the file, so SCHEMA is unchanged.
 
-A note is damaged when it differs from `meta_copy`. Unlike a checksum, an index stays right when such a version writes.
+A `meta` row is damaged if it differs from `meta_copy`. Unlike a checksum, an index stays correct when an older version
+writes.
 """
 _EXPIRY = """
 ALTER TABLE pins ADD COLUMN expires INTEGER;
 CREATE INDEX pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL
 """
-"""Came later still. A version that does not know it keeps such pins for good, and writes its own without."""
+"""Added later still. An older version keeps expiring pins forever, and writes its own pins without an expiry."""
 _ENTRIES = {
     "pins_by_expiry": (("removed", "expires"), "{0}.expires IS NOT NULL"),
     "pins_by_age": (("stamp",), "NOT {0}.removed"),
@@ -54,28 +55,28 @@ _ENTRIES = {
     "pins_by_sha256": (("sha256", "stamp"), "NOT {0}.removed AND {0}.sha256 IS NOT NULL"),
     "pins_by_bucket": (("bucket", "digest"), "TRUE"),
 }
-"""By index: what it holds of a record beside the key, and which records it holds."""
+"""For each index, the columns that it holds besides the key, and the condition for the records that it covers."""
 
 
 _NO_TEXT = "Could not decode to UTF-8"
-"""What Python's sqlite3 says, with no code of SQLite's, of a text that is none: nobody wrote it so."""
+"""The message, without an SQLite error code, that Python's sqlite3 gives for invalid UTF-8. It indicates damage."""
 _WRONG_SCHEMA = re.compile(
     r"no such (table|column|index)|no query solution|has no column|columns but|already exists|duplicate column"
     r"|unsupported file format"
 )
-"""The catalog's statements are constant and fit its schema: when they do not, the schema in the file has changed."""
+"""Our statements are constant and match the schema, so these errors mean that the file's schema has changed."""
 _OF_THE_DISK = (
     sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY, sqlite3.SQLITE_PERM,
     sqlite3.SQLITE_NOLFS,
 )
 FAILURES = (sqlite3.Error, UnicodeDecodeError)
-"""What a call of SQLite raises; the second when its message quotes a damaged schema."""
+"""The errors that an SQLite call can raise. UnicodeDecodeError occurs when a message quotes a damaged schema."""
 
 
 def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
-    """The database, locked and checked; and whether nothing was read into it yet (`has_begun`).
+    """Open, lock and check the database. Return it, and whether it still awaits its initial load (see `has_begun`).
 
-    Raises as `catalog_error` says; Refused also when it is another program's or a later version's.
+    Raises the errors of `catalog_error`, and Refused if another program or a newer version wrote the file.
     """
     reserve_of(path).unlink(missing_ok=True)
     try:
@@ -89,8 +90,8 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
             _refuse_foreign(db, path)
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("PRAGMA synchronous = FULL")
-        db.execute("PRAGMA temp_store = MEMORY")  # nothing is written outside the data directory
-        # In this locking mode the first write takes the lock, and only closing gives it back.
+        db.execute("PRAGMA temp_store = MEMORY")  # never write outside the data directory
+        # In this locking mode, the first write takes the lock and only closing releases it.
         db.execute("BEGIN IMMEDIATE")
         if is_made:
             _make_tables(db)
@@ -114,7 +115,7 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
 
 
 def has_begun(db: sqlite3.Connection) -> None:
-    """What there was to read into a new database is in it."""
+    """Mark the initial load of a new database as complete."""
     db.execute("DELETE FROM meta WHERE key = ?", (FRESH,))
 
 
@@ -123,7 +124,7 @@ def _is_empty(db: sqlite3.Connection) -> bool:
 
 
 def _refuse_foreign(db: sqlite3.Connection, path: Path) -> None:
-    """Before the first byte is written: is it ours?"""
+    """Raise Refused unless the file is a catalog with our schema. Call this before any write."""
     if db.execute("PRAGMA application_id").fetchone()[0] != APPLICATION_ID:
         raise errors.Refused(f"{path} is a database of another program; set another data_dir")
     version = db.execute("PRAGMA user_version").fetchone()[0]
@@ -138,7 +139,7 @@ def _make_tables(db: sqlite3.Connection) -> None:
 
 
 def _run(db: sqlite3.Connection, script: str) -> None:
-    """The statements of a script, in the transaction that is open (`executescript` would end it)."""
+    """Run a script's statements in the open transaction, which `executescript` would commit."""
     for statement in filter(str.strip, script.split(";")):
         db.execute(statement)
 
@@ -153,16 +154,16 @@ def _hidden_by(index: str) -> str:
 
 
 IS_HIDDEN = " OR ".join(map(_hidden_by, _ENTRIES))
-"""Of a record called `row`: whether an index lacks its entry, so that some queries pass it over.
+"""SQL that is true if some index has no entry for the record aliased as `row`, so that queries would miss it.
 
-`quick_check` does not look for that, and `integrity_check` keeps the catalog for all of it: 15 s for 500,000 records.
+`quick_check` does not detect this, and `integrity_check` blocks the catalog throughout: 15 s for 500,000 records.
 """
 IS_HIDDEN_BY_EXPIRY = _hidden_by("pins_by_expiry")
-"""The same for one index. It verifies `removed` of a record that expires, which the record's digest leaves out."""
+"""Like IS_HIDDEN, for the expiry index only. It verifies `removed` of an expiring record, which the digest omits."""
 
 
 def quarantine(path: Path) -> Path:
-    """Move the database, with its log, out of the way; returns where it is now. Raises NoSpace."""
+    """Move the database and its WAL to quarantine and return the new path. Raises NoSpace."""
     folder = path.parent / layout.QUARANTINE
     try:
         folder.mkdir(exist_ok=True)
@@ -170,8 +171,8 @@ def quarantine(path: Path) -> Path:
         while (folder / f"{path.name}.{number}").exists():
             number += 1
         target = folder / f"{path.name}.{number}"
-        # The file before its log: the log alone is nothing, while the file alone would pass for a whole one that lacks
-        # the newest records.
+        # Move the database before its WAL. A WAL left alone is harmless, but a database left alone would look complete
+        # while missing the newest records.
         for suffix in ("", "-wal", "-shm"):
             part = path.with_name(path.name + suffix)
             if part.exists():
@@ -183,9 +184,10 @@ def quarantine(path: Path) -> Path:
 
 
 def catalog_error(path: Path, error: Exception) -> errors.P2pfsError:
-    """For one of FAILURES: Corrupt on damage, NoSpace when the disk is full or fails, Refused when the file is in use.
+    """Convert one of FAILURES to a p2pfs error.
 
-    InternalError for all else, such as a syntax error: neither waiting nor making room would help.
+    Damage gives Corrupt, a full or failing disk NoSpace, and a file in use Refused. Anything else, such as a syntax
+    error, gives InternalError, because neither waiting nor freeing space would help.
     """
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF
     if not isinstance(error, sqlite3.Error) or is_damage(error) or _WRONG_SCHEMA.search(str(error)):
@@ -198,7 +200,7 @@ def catalog_error(path: Path, error: Exception) -> errors.P2pfsError:
 
 
 def is_damage(error: sqlite3.Error) -> bool:
-    """Is it the file that is broken, not the disk that is full or the lock that is taken?"""
+    """Return whether the error means a damaged file, as opposed to a full disk or a held lock."""
     if _NO_TEXT in str(error):
         return True
     code = getattr(error, "sqlite_errorcode", 0) & 0xFF

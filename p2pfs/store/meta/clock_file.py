@@ -1,6 +1,6 @@
-"""The file `clock`: the last time that a node trusted, by which it notices a jump of its clock across a restart.
+"""Persists the node's last trusted time in the `clock` file, to detect a clock jump across a restart.
 
-One line: the two numbers of a `Checkpoint`, and the CRC-32 of what is before it in hex.
+The file has one line: the two numbers of a `Checkpoint`, then the CRC-32 of the preceding text in hex.
 """
 
 from __future__ import annotations
@@ -24,28 +24,28 @@ _LINE = re.compile(rb"([0-9]{1,16}) ([0-9]{1,16}) [0-9a-f]{8}\n")
 
 
 def format_checkpoint(checkpoint: Checkpoint) -> bytes:
-    """The content of the file."""
+    """Encode a checkpoint as the content of the file."""
     numbers = b"%d %d " % checkpoint
     return b"%s%08x\n" % (numbers, zlib.crc32(numbers))
 
 
 def parse_checkpoint(data: bytes) -> Checkpoint | None:
-    """None if it is damaged."""
+    """Decode the content of the file, or return None if it is damaged."""
     match = _LINE.fullmatch(data)
     found = Checkpoint(int(match[1]), int(match[2])) if match else None
     return found if found and format_checkpoint(found) == data else None
 
 
 def save_checkpoint(data_dir: Path, checkpoint: Checkpoint) -> None:
-    """Durable on return; nothing is written into an empty mount point. Raises NoSpace, Busy, Refused."""
+    """Save the checkpoint durably, unless the directory is an empty mount point. Raises NoSpace, Busy, Refused."""
     if is_data_dir(data_dir):
-        with contextlib.suppress(OSError):  # a node that only serves buckets may not have written that file for months
+        with contextlib.suppress(OSError):  # a node that only serves buckets may not have written it for months
             os.utime(data_dir / FALLBACK, ns=(checkpoint.trusted_ms * 1_000_000,) * 2)
         write_atomically(data_dir / FILE, format_checkpoint(checkpoint))
 
 
 def load_checkpoint(data_dir: Path) -> Checkpoint | None:
-    """What was saved. Without it, when FALLBACK was last written; None without that, too: a new node."""
+    """Return the saved checkpoint, or else the mtime of FALLBACK, or None on a new node that has neither."""
     path, fallback = data_dir / FILE, data_dir / FALLBACK
     try:
         with path.open("rb") as file:

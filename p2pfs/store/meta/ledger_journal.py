@@ -1,7 +1,8 @@
-"""`ledger.jsonl`, the second copy of the ledger: all rows as of some change, followed by every change since.
+"""Maintains `ledger.jsonl`, the ledger's second copy: a snapshot of all rows, followed by every change since.
 
-Changes are appended before they are acknowledged, without a sync. So the file is current after a clean stop, and after
-a crash of the process alone; its header says which of these holds. The line format is in `core/meta/ledger_dump.py`.
+Changes are appended before they are acknowledged, without a sync. The file is therefore current after a clean shutdown
+or a crash of only the process, and its header shows whether either applies. The line format is in
+`core/meta/ledger_dump.py`.
 """
 
 from __future__ import annotations
@@ -25,28 +26,28 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 log = logging.getLogger(__name__)
 
 CLOSED, BEHIND = "closed", "behind"
-"""States of the header. Any other is the id of the boot in which a node appends to the file."""
+"""States in the header. Any other value is the boot id under which a node is appending to the file."""
 SLACK_BYTES = 4 * 1024**2
-"""The file is written anew when it has grown by its own size, and by this."""
+"""The file is rewritten once it exceeds twice its initial size plus this many bytes."""
 _STATE_WIDTH = 36
 
 
 class State(NamedTuple):
-    """What a copy of the ledger claims to have."""
+    """The applied state and row digest that a copy of the ledger claims to have."""
 
     level: AppliedState
     digest: int
 
 
 class Draft(NamedTuple):
-    """A new file with all rows, which `Journal.install` brings up to date and puts in place."""
+    """A new snapshot file, which `Journal.install` brings up to date and moves into place."""
 
     file: BinaryIO
     level: AppliedState
 
 
 class Journal:
-    """For the thread that writes the ledger, except where a method says otherwise."""
+    """The journal file. Only the ledger's writer thread may use it, unless a method says otherwise."""
 
     def __init__(self, ledger: Path) -> None:
         self.path = ledger.with_suffix(".jsonl")
@@ -54,10 +55,10 @@ class Journal:
         self._fd: int | None = None
         self._rewrite_at_bytes = 0
 
-    # --- reading, before it is opened ------------------------------------------------------------------
+    # --- reading, before `resume` ----------------------------------------------------------------------
 
     def is_current(self) -> bool:
-        """Does its header promise every change that was applied?"""
+        """Return whether the header guarantees that the file has every applied change."""
         try:
             with self.path.open("rb") as file:
                 state = dump.parse_header(file.readline(dump.MAX_LINE_BYTES)).get("state")
@@ -66,12 +67,12 @@ class Journal:
         return state in (CLOSED.ljust(_STATE_WIDTH), _boot_id())
 
     def last_state(self) -> State | None:
-        """As of the last checkpoint, without the terms. Reads only the end of the file."""
+        """Return the state at the last checkpoint, without the terms. Reads only the end of the file."""
         states = [found for found in self.records(last_bytes=4 * 1024**2) if isinstance(found, State)]
         return states[-1] if states else None
 
     def records(self, last_bytes: int | None = None) -> Iterator[Row | State]:
-        """All that can be read; damaged lines are left out, which a digest reveals."""
+        """Yield all readable rows and checkpoints. Damaged lines are skipped, which shows as a digest mismatch."""
         terms: list[object] = []
         with contextlib.suppress(OSError), self.path.open("rb") as file:
             if last_bytes is not None:
@@ -91,16 +92,16 @@ class Journal:
 
     @property
     def is_open(self) -> bool:
-        """It has every change, and takes the next."""
+        """Whether the file has every change and accepts further appends."""
         return self._fd is not None
 
     @property
     def is_due(self) -> bool:
-        """It should be written anew."""
+        """Whether the file needs a rewrite, because it is behind, deleted or too large."""
         return self._fd is None or not (file := os.fstat(self._fd)).st_nlink or file.st_size > self._rewrite_at_bytes
 
     def resume(self, table: State) -> None:
-        """Append to the file if it ends with the table's state; else mark it as behind."""
+        """Open the file for appending if it ends with the database's state. Otherwise mark it as behind."""
         try:
             self._fd = os.open(self.path, os.O_RDWR)
             size = os.lseek(self._fd, 0, os.SEEK_END)
@@ -113,7 +114,7 @@ class Journal:
             self.fall_behind()
 
     def append(self, rows: Iterable[Row], state: State, with_terms: bool) -> None:
-        """Raises nothing: the table has the change, and the file is written anew when the disk takes it."""
+        """Append a change. Never raises: the database has it, and the file is rewritten once the disk allows."""
         if self._fd is not None:
             try:
                 write_all(self._fd, b"".join([*map(dump.row_line, rows), _checkpoint(state, with_terms)]))
@@ -122,7 +123,7 @@ class Journal:
                 self.fall_behind()
 
     def fall_behind(self) -> None:
-        """It takes no more changes, and says so."""
+        """Stop appending and mark the file as behind, or delete it if that fails."""
         if self._fd is not None:
             try:
                 self._set_state(BEHIND)
@@ -133,9 +134,9 @@ class Journal:
             self._fd = None
 
     def close(self) -> None:
-        """Make it durable, and say so in its header."""
+        """Sync the file and mark it as cleanly closed."""
         if self._fd is not None:
-            with contextlib.suppress(OSError):  # then it is as after a crash
+            with contextlib.suppress(OSError):  # on failure, the file looks as it would after a crash
                 os.fdatasync(self._fd)
                 self._set_state(CLOSED)
             os.close(self._fd)
@@ -143,13 +144,13 @@ class Journal:
 
     def _set_state(self, state: str) -> None:
         assert self._fd is not None
-        os.pwrite(self._fd, _header(state), 0)  # in place: this needs no free block
+        os.pwrite(self._fd, _header(state), 0)  # in place, so this works on a full disk
         os.fdatasync(self._fd)
 
-    # --- writing it anew -------------------------------------------------------------------------------
+    # --- rewriting -------------------------------------------------------------------------------------
 
     def draft(self, reader: LedgerReader) -> Draft:
-        """Copy all rows. Any one thread may do this while changes go on. Raises NoSpace, Corrupt."""
+        """Snapshot all rows. Any one thread may do this concurrently with writes. Raises NoSpace, Corrupt."""
         with self._writing(), contextlib.ExitStack() as on_failure, reader.frozen():
             self._temp.unlink(missing_ok=True)
             file = on_failure.enter_context(open(os.open(self._temp, os.O_RDWR | os.O_CREAT, 0o600), "r+b"))
@@ -161,7 +162,7 @@ class Journal:
             return Draft(file, state.level)
 
     def install(self, draft: Draft, table: LedgerReader) -> None:
-        """Add what changed since the draft, and use it from now on. Raises NoSpace, Corrupt."""
+        """Append the changes made since the draft, and make it the journal. Raises NoSpace, Corrupt."""
         with self._writing(), draft.file as file:
             file.writelines(map(dump.row_line, table.changes(draft.level.has)))
             file.write(_checkpoint(State(table.level, table.digest)))
@@ -173,7 +174,7 @@ class Journal:
             sync_folder(str(self.path.parent))
 
     def discard(self, draft: Draft) -> None:
-        """It is of a table that has been replaced."""
+        """Delete a draft whose table has been replaced."""
         draft.file.close()
         with contextlib.suppress(OSError):
             self._temp.unlink()
@@ -195,11 +196,13 @@ def _header(state: str) -> bytes:
 
 
 def _checkpoint(state: State, with_terms: bool = True) -> bytes:
-    return dump.checkpoint_line(dump.DumpCheckpoint(state.level.seq, state.digest, state.level[: 7 if with_terms else 6]))
+    return dump.checkpoint_line(
+        dump.DumpCheckpoint(state.level.seq, state.digest, state.level[: 7 if with_terms else 6])
+    )
 
 
 def _boot_id() -> str:
-    """Where the kernel does not tell it, one that no later start takes for its own."""
+    """Return the kernel's boot id, or else a random value that no later start will match."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text()[:_STATE_WIDTH]
     except OSError:

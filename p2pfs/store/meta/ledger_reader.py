@@ -1,9 +1,9 @@
 """Reads the ledger's SQLite file. Every record is verified, so damage raises Corrupt and is never served.
 
-Blocking, plain Python. One native thread writes (`ledger_writer.py`); others read by connections of their own.
+Calls block. One native thread writes (`ledger_writer.py`), and other threads read through their own connections.
 """
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import json
@@ -22,11 +22,11 @@ from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.ledger_schema import PLACE
 
 PAGE_BYTES = 512 * 1024
-"""About so much is in one page of news."""
+"""The approximate size of one snapshot chunk (see `LedgerReader.news`)."""
 FORGOTTEN = "forgotten"
-"""Key: what was removed by changes up to this one is not known any more."""
+"""A `meta` key: the seq up to which tombstones have been purged."""
 STATEMENT_ROWS = 32
-"""There is a statement for each number of rows up to this, and a connection keeps 128 ready."""
+"""The most rows per SQL statement. Each row count needs its own statement, and a connection caches 128."""
 _ROW = schema.columns("rows")
 _BEFORE = (
     f"SELECT {_ROW} FROM rows WHERE ({PLACE}) <= (?, ?, ?, ?) "
@@ -36,34 +36,34 @@ _AFTER = f"SELECT {_ROW} FROM rows WHERE ({PLACE}) > (?, ?, ?, ?) ORDER BY {PLAC
 
 
 class LedgerUsage(NamedTuple):
-    """What a bucket has of one kind of row."""
+    """The number and total size of a bucket's rows of one kind."""
 
     rows: int
     bytes: int
 
 
 class Dropped(NamedTuple):
-    """Content that some row kept until then: who reads it just now goes on, and somebody may want it back."""
+    """Content that a row referenced until `at_ms`. It is retained for reads in progress and for restores."""
 
     cid: str
     at_ms: int
 
 
 class Changed(NamedTuple):
-    """What came of rows."""
+    """The result of writing rows."""
 
     rows: list[Row]
-    """Those that were news."""
+    """The rows that were written, excluding stale ones."""
     dropped: list[Dropped]
     digests: Sequence[tuple[int, int]] = ()
-    """By the seq of each change, the table's digest after it."""
+    """The seq of each change, with the table's digest after it."""
 
 
 class LedgerReader:
-    """Reads what was committed. For one thread at a time.
+    """Reads committed data. Only one thread may use a reader at a time.
 
-    A damaged key makes a row seem absent. It then lies right before or after the place where the search ends, so a
-    lookup that finds nothing, and each end of a range, verifies those two neighbours.
+    A damaged key makes a row seem absent. The row then lies immediately before or after the position where the search
+    ends, so a failed lookup and each end of a range verify those two neighbours.
     """
 
     def __init__(self, path: Path, may_create: bool = False) -> None:
@@ -71,17 +71,17 @@ class LedgerReader:
         self._db = schema.connect(path, may_create)
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the connection."""
         self._db.close()
 
     def abort_when(self, is_due: Callable[[], bool]) -> None:
-        """Long queries ask this now and then, and raise Interrupted."""
+        """Make long queries poll `is_due`, and raise Interrupted when it returns True."""
         self._db.set_progress_handler(is_due, 100_000)
 
     # --- rows ----------------------------------------------------------------------------------------
 
     def row(self, place: RowKey) -> Row | None:
-        """The row there."""
+        """Return the row with this key, or None."""
         for found in self._select(_BEFORE, *place):
             if found[:4] == place:
                 return _row(found)
@@ -89,7 +89,7 @@ class LedgerReader:
         return None
 
     def rows_at(self, places: Iterable[RowKey]) -> dict[RowKey, Row]:
-        """The rows that are there, by one question for many."""
+        """Return the existing rows with these keys, using batched queries."""
         places = set(places)
         found = self._present(places)
         found.update((place, row) for place in places - found.keys() if (row := self.row(place)))
@@ -105,11 +105,11 @@ class LedgerReader:
         return found
 
     def after(self, place: RowKey, limit: int, until: str | None = None) -> list[Row]:
-        """The next rows of the kind and bucket of a place, by key and version; `until`: with smaller keys only."""
+        """Return the next rows of the same kind and bucket, by key and version. `until` is an exclusive key bound."""
         return list(map(_row, self.wire_after(place, limit, until)))
 
     def wire_after(self, place: RowKey, limit: int, until: str | None = None) -> list[tuple[Any, ...]]:
-        """As `after`, each as `Row.to_wire` has it: a listing takes a thousand, and only sends them on."""
+        """Like `after`, in the form of `Row.to_wire`. A listing reads a thousand rows and only forwards them."""
         self._select(_BEFORE, *place)
         rows = []
         with self._errors(), closing(self._db.execute(_AFTER, (*place, limit))) as records:
@@ -123,45 +123,45 @@ class LedgerReader:
         return rows
 
     def written(self, after: int, up_to: int, least: int) -> list[Row]:
-        """The oldest rows that are as changes in this range left them: whole changes, until they are `least` rows."""
+        """Return the oldest rows with `after < seq <= up_to`, in whole changes, until there are `least` rows."""
         last = "SELECT seq FROM rows WHERE seq > ? AND seq <= ? ORDER BY seq LIMIT 1 OFFSET ?"
         query = f"SELECT {_ROW} FROM rows WHERE seq > ? AND seq <= coalesce(({last}), ?) ORDER BY seq"
         return list(map(_row, self._select(query, after, after, up_to, least - 1, up_to)))
 
     def count_written(self, after: int, up_to: int) -> int:
-        """How many such rows there are; none of them is read."""
+        """Count the rows with `after < seq <= up_to`, without reading them."""
         with self._errors():
             found = self._db.execute("SELECT count(*) FROM rows WHERE seq > ? AND seq <= ?", (after, up_to))
             return int(found.fetchone()[0])
 
     def last_change(self, place: RowKey) -> int:
-        """The seq of the row there, or else of its removal if that is still known; 0: neither."""
+        """Return the seq of the row with this key, or else of its tombstone, or else 0."""
         if (row := self.row(place)) is not None:
             return row.seq
         gone = self._select(f"SELECT {schema.columns('gone')} FROM gone WHERE ({PLACE}) = (?, ?, ?, ?)", *place)
         return gone[0][4] if gone else 0
 
     def last_written(self) -> int:
-        """The newest change of which a row is left."""
+        """Return the highest seq of any existing row."""
         with self._errors():
             return int(self._db.execute("SELECT max(seq) FROM rows").fetchone()[0] or 0)
 
     def all_rows(self) -> Iterator[Row]:
-        """By their places."""
+        """Yield all rows in key order."""
         return map(_row, self._scan(f"SELECT {_ROW} FROM rows ORDER BY {PLACE}"))
 
     def changes(self, since: int) -> Iterator[Row]:
-        """Rows and removals after that change, oldest first."""
+        """Yield the rows and tombstones with a seq above `since`, oldest first."""
         return map(_row, self._scan(
             f"SELECT {_ROW} FROM rows WHERE seq > ? "
             f"UNION ALL SELECT {schema.columns('gone')} FROM gone WHERE seq > ? ORDER BY seq", since, since,
         ))
 
     def news(self, since: int, is_from_nothing: bool = False) -> tuple[SnapshotChunk, list[Row]]:
-        """What changed after that change, oldest first: as much as a message holds, whole changes only.
+        """Return a snapshot chunk: the oldest whole changes after `since`, as many as fit into one message.
 
-        From the begin when some of what was removed since then is not known any more, unless who asks has nothing else
-        than earlier pages: then there is nothing to be removed.
+        Restarts from the beginning if tombstones after `since` may have been purged. With `is_from_nothing`, the
+        receiver holds only earlier chunks and has nothing to remove, so there is no restart.
         """
         rows: list[Row] = []
         size = 0
@@ -180,26 +180,26 @@ class LedgerReader:
     # --- the other tables ----------------------------------------------------------------------------
 
     def usage(self, kind: str, bucket: str) -> LedgerUsage:
-        """How many rows there are, and what they count."""
+        """Return the number and total size of a bucket's rows of one kind."""
         found = self._select(f"SELECT {schema.columns('usage')} FROM usage WHERE (kind, bucket) = (?, ?)", kind, bucket)
         return LedgerUsage(*found[0][2:4]) if found else LedgerUsage(0, 0)
 
     def groups(self) -> dict[tuple[str, str], LedgerUsage]:
-        """The usage of every kind and bucket that has rows, in the order of the table."""
+        """Return the usage of every kind and bucket that has rows, in table order."""
         found = self._select(f"SELECT {schema.columns('usage')} FROM usage ORDER BY kind, bucket")
         return {(kind, bucket): LedgerUsage(rows, size) for kind, bucket, rows, size, _ in found if rows}
 
     def kept(self) -> LedgerUsage:
-        """As `usage`, of all buckets and kinds."""
+        """Return the total usage of all buckets and kinds."""
         return LedgerUsage(*map(sum, zip(LedgerUsage(0, 0), *self.groups().values(), strict=True)))
 
     def dropped(self, since_ms: int, after: str, limit: int) -> list[Dropped]:
-        """Content that some row kept at that time or later, by CID, after one."""
+        """Return a page of the content that was dropped at `since_ms` or later, by CID, starting after `after`."""
         query = f"SELECT {schema.columns('dropped')} FROM dropped WHERE cid > ? AND at_ms >= ? ORDER BY cid LIMIT ?"
         return [Dropped(cid, at_ms) for cid, at_ms, _ in self._select(query, after, since_ms, limit)]
 
     def entries(self) -> tuple[LogEntry, ...]:
-        """The Raft log: what is not in the rows yet."""
+        """Return the Raft log entries that have not been applied yet."""
         records = self._select(f"SELECT {schema.columns('log')} FROM log ORDER BY seq")
         return tuple(
             LogEntry(seq, term, body, None if voters is None else tuple(json.loads(voters)), hash)
@@ -207,19 +207,19 @@ class LedgerReader:
         )
 
     def recall(self, key: str) -> str | None:
-        """What was remembered under the key."""
+        """Return the metadata value for a key, or None."""
         found = self._select(f"SELECT {schema.columns('meta')} FROM meta WHERE key = ?", key)
         return found[0][1] if found else None
 
     @property
     def level(self) -> AppliedState:
-        """Up to where the rows are."""
+        """The Raft state up to which the rows have been applied."""
         level = json.loads(self.recall("level") or "[0,0,[],0,0]")
         return level_from_wire([*level[:5], *(level[5:] or [0]), json.loads(self.recall("terms") or "[]")])
 
     @property
     def digest(self) -> int:
-        """The sum of the checksums of all rows, as it was written with them."""
+        """The stored sum of all row checksums, which is updated with the rows."""
         digest = self.recall(schema.DIGEST)
         if digest is None:
             raise errors.Corrupt(f"{self.path}: the digest of its rows is missing")
@@ -228,7 +228,7 @@ class LedgerReader:
     # --- verification --------------------------------------------------------------------------------
 
     def check_structure(self) -> None:
-        """Raises Corrupt for damaged pages."""
+        """Run SQLite's quick check. Raises Corrupt for damaged pages."""
         with self._errors():
             verdict = self._db.execute("PRAGMA quick_check(1)").fetchone()[0]
         if verdict != "ok":
@@ -242,7 +242,7 @@ class LedgerReader:
                 raise errors.Corrupt(f"{self.path}: its rows do not add up to their digest")
 
     def verify(self) -> None:
-        """Reads all of the file. Raises Corrupt."""
+        """Read and verify the whole file. Raises Corrupt."""
         self.check_structure()
         self.check_complete()
         with self.frozen(), self._errors():
@@ -257,7 +257,7 @@ class LedgerReader:
 
     @contextmanager
     def frozen(self) -> Iterator[None]:
-        """What is read in the block is as of one moment, that of the first question."""
+        """Make all reads in the `with` block see one snapshot, taken at the first query."""
         self._db.execute("BEGIN")
         try:
             yield
@@ -282,7 +282,7 @@ class LedgerReader:
 
 
 def values(records: Sequence[Sequence[Any]]) -> str:
-    """The placeholders for these."""
+    """Return a VALUES clause with placeholders for these records."""
     return "VALUES " + ", ".join([f"({', '.join('?' * len(records[0]))})"] * len(records))
 
 

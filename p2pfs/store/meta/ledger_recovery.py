@@ -1,7 +1,7 @@
-"""Opens a node's ledger, and replaces one that is damaged, missing, rolled back or of a discarded history.
+"""Opens a node's ledger, and replaces one that is damaged, missing, rolled back or from a discarded history.
 
-A replacement has a new id, so it never votes on the promises of the file before it (Ongaro, section 3.8). It is built
-beside that file, which is moved away only then, and never deleted here.
+A replacement gets a new voter id, because it may have forgotten the votes and acknowledgements of the old file (Ongaro,
+section 3.8). It is built next to the old file, which is moved away only afterwards and is never deleted here.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from p2pfs.store.meta.raft_log import FILES, PARTIAL, RaftStorage, follow, has_h
 log = logging.getLogger(__name__)
 
 SMALL_BYTES = 32 * 1024**2
-"""A ledger up to this size is verified before it is used; a larger one while it is used."""
+"""A ledger up to this size is verified before use, and a larger one while in use."""
 SUPERSEDED = "superseded"
-"""The folder for ledgers of discarded histories, until their conflicts are rows of the current one."""
+"""The directory that holds ledgers of discarded histories until their conflicts are recorded in the current ledger."""
 SAME_HISTORY = "differing-"
-"""How the name of a file there begins if its rows differed although its history did not."""
+"""The name prefix of a superseded ledger whose rows diverged although its history did not."""
 UNKNOWN_VOTER = "0" * 16
-"""The id of a ledger that is lost together with the list of voters."""
+"""The placeholder id of a ledger that was lost together with the list of voters."""
 
 
 def open_ledger(path: Path, member: str, damage: str = "") -> RaftStorage:
-    """The ledger of that member. `damage`: what is known to be wrong with the file. Raises Refused, NoSpace."""
+    """Open a member's ledger, rebuilding it if needed. `damage` describes known damage. Raises Refused, NoSpace."""
     require_mounted(path.parent)
     reserve = Reserve(path)
     while True:
@@ -82,10 +82,10 @@ def _open(path: Path) -> RaftStorage:
             _check_not_copied(ledger, saved)
             ledger.settle()
             ledger.journal.resume(State(saved.level, ledger.digest))
-            if saved.is_partial:  # a second copy would pass for a complete one
+            if saved.is_partial:  # a journal would make the rows look complete
                 ledger.journal.fall_behind()
             elif is_small and not ledger.journal.is_open:
-                with contextlib.suppress(errors.NoSpace):  # it is tried again, and `status` tells
+                with contextlib.suppress(errors.NoSpace):  # retried later, and reported by `status`
                     ledger.journal.install(ledger.journal.draft(ledger), ledger)
     except BaseException:
         ledger.close()
@@ -94,9 +94,9 @@ def _open(path: Path) -> RaftStorage:
 
 
 def _check_not_rolled_back(ledger: RaftStorage, saved: Saved, was_killed: bool) -> None:
-    """Raises Corrupt if other files show that the ledger once had more."""
+    """Raise Corrupt if other files show that the ledger once had later changes."""
     raft_log, copy = Log(saved.level, saved.entries), ledger.journal.last_state()
-    # Only voters sync what they get, so a power loss may take more of a learner's table than of its second copy.
+    # Only voters sync what they receive, so after a power loss a learner's database may be behind its journal.
     may_lag = was_killed and bool(raft_log.voters) and not _is_among(ledger, raft_log.voters)
     if copy is not None and copy.level.seq > raft_log.last.seq and not may_lag:
         raise errors.Corrupt(
@@ -108,7 +108,7 @@ def _check_not_rolled_back(ledger: RaftStorage, saved: Saved, was_killed: bool) 
 
 
 def _check_not_copied(ledger: RaftStorage, saved: Saved) -> None:
-    """A copy may be old, so it gets a new id. A sole voter keeps its own: no other can have counted on its promises."""
+    """Give a copied ledger a new id, since it may be stale. A sole voter keeps its id, as no peer relied on it."""
     voters = Log(saved.level, saved.entries).voters
     is_sole_voter = len(voters) == 1 and _is_among(ledger, voters)
     if ledger.recall(FILES) not in (None, ledger.fingerprint()) and not is_sole_voter:
@@ -120,19 +120,19 @@ def _is_among(ledger: RaftStorage, voters: Iterable[str]) -> bool:
     return any(voter.endswith(f"/{ledger.id}") for voter in voters)
 
 
-# --- replacing it ------------------------------------------------------------------------------------
+# --- replacement -------------------------------------------------------------------------------------
 
 def supersede(path: Path, saved: Saved, is_same_history: bool = False) -> None:
-    """Move a closed ledger to SUPERSEDED, and put an empty one in its place. Raises NoSpace.
+    """Move a closed ledger to SUPERSEDED and replace it with an empty one. Raises NoSpace.
 
-    `is_same_history`: it has applied the right entries, and only its rows differ.
+    `is_same_history` means that it applied the right entries and only its rows differ.
     """
     def move(path: Path) -> Path:
         folder = path.with_name(SUPERSEDED)
         make_folder(str(folder))
-        path.with_suffix(".jsonl").unlink(missing_ok=True)  # or it would be taken for what the new one has lost
+        path.with_suffix(".jsonl").unlink(missing_ok=True)  # or the new ledger would appear rolled back
         moved = folder / f"{SAME_HISTORY if is_same_history else ''}{new_id()}.sqlite"
-        for suffix in ("-wal", ""):  # there is a log if somebody still reads the file
+        for suffix in ("-wal", ""):  # the WAL exists if a reader still has the file open
             with contextlib.suppress(FileNotFoundError):
                 path.with_name(path.name + suffix).replace(moved.with_name(moved.name + suffix))
         path.with_name(f"{path.name}-shm").unlink(missing_ok=True)
@@ -145,13 +145,13 @@ def supersede(path: Path, saved: Saved, is_same_history: bool = False) -> None:
 
 
 def superseded(path: Path) -> list[Path]:
-    """The ledgers that `supersede` set aside, and that are still there."""
+    """Return the remaining ledgers that `supersede` set aside."""
     return sorted(path.with_name(SUPERSEDED).glob("*.sqlite"))
 
 
 @contextlib.contextmanager
 def _replacement(path: Path, move_away: Callable[[Path], Path]) -> Iterator[RaftStorage]:
-    """An empty ledger, which takes the place of `path` when the block ends."""
+    """Yield an empty ledger, which replaces `path` when the `with` block ends."""
     temp = path.with_name(path.name + TEMP_ENDING)
     try:
         try:
@@ -170,12 +170,12 @@ def _replacement(path: Path, move_away: Callable[[Path], Path]) -> Iterator[Raft
 
 
 def _successor(path: Path) -> Path:
-    """A finished replacement has a name that a start does not take for a temporary one."""
+    """Return the path of a finished replacement, which startup does not delete as a temporary file."""
     return path.with_name(f"{path.name}.new")
 
 
 def _install_successor(path: Path) -> None:
-    """Complete a replacement if the previous file was moved away, or else drop it. Raises OSError."""
+    """Complete a replacement if the old file was moved away, and otherwise discard it. Raises OSError."""
     if path.exists():
         _successor(path).unlink(missing_ok=True)
     elif _successor(path).exists():
@@ -190,7 +190,7 @@ def _remove(path: Path) -> None:
 
 
 def _rebuild(new: RaftStorage, old: Salvage, journal: Journal, member: str) -> None:
-    """Fill `new` from the damaged file and the second copy. It is complete if it has the digest of the later one."""
+    """Fill `new` from the damaged file and the journal. To be complete, it must have the digest of the newer one."""
     in_table, entries = old.state(), old.log()
     in_journal = _replay(new, journal)
     target = max(filter(None, (in_table, in_journal)), key=lambda state: state.level.seq, default=None)
@@ -198,11 +198,11 @@ def _rebuild(new: RaftStorage, old: Salvage, journal: Journal, member: str) -> N
         replayed = in_journal.level.seq if in_journal and new.digest == in_journal.digest else 0
         if old.has_all_rows() and target is in_table:
             with new.writing(is_synced=False):
-                new.clear()  # the second copy may be so old that removals since then are forgotten
+                new.clear()  # the journal may be so old that later tombstones have been purged
             replayed = 0
         _take(new, (row for row in old.intact_rows() if row.seq > replayed))
     if target is None and not new.last_written() and not has_had_ledger(new.path.parent):
-        return  # it never had anything
+        return  # the ledger was always empty
 
     level = target.level if target else AppliedState(voters=(f"{member}/{UNKNOWN_VOTER}",))
     has_log = (
@@ -211,7 +211,7 @@ def _rebuild(new: RaftStorage, old: Salvage, journal: Journal, member: str) -> N
     )
     is_complete = target is not None and new.digest == target.digest and (has_log or journal.is_current())
     is_complete &= old.meta(PARTIAL) != "yes"
-    if not is_complete:  # whatever it has counts, and later changes need larger numbers than its rows
+    if not is_complete:  # keep all salvaged rows, and give later changes higher seqs than any of them
         level = level._replace(seq=max(level.seq, new.last_written()), patched=0, goal=0)
     later = tuple(entry for entry in entries or () if has_log and entry.seq > level.seq)
     with new.writing(is_synced=False):
@@ -226,7 +226,7 @@ def _rebuild(new: RaftStorage, old: Salvage, journal: Journal, member: str) -> N
 
 
 def _replay(new: RaftStorage, journal: Journal) -> State | None:
-    """Take the rows of the second copy; what its last checkpoint says."""
+    """Replay the journal into `new` and return the state of its last checkpoint."""
     last = None
     records = journal.records()
     while batch := list(islice(records, MAX_ROWS)):

@@ -8,29 +8,29 @@ from pathlib import Path
 
 RESERVE_BYTES = 16 * 1024**2
 SLICE_BYTES = 256 * 1024
-"""Given up at a time: whatever filled the disk may take what is not used at once."""
+"""The amount released at a time. Whatever filled the disk may take any space that is not used immediately."""
 LAST_BYTES = 1024**2
-"""Never used for changes: a node has to write a new term before it can serve reads."""
+"""Never used for changes, because a node must write a new term before it can serve reads."""
 WAL_BYTES = 4 * 1024**2
 
 
 class Reserve:
-    """A file beside the ledger. Losing it loses nothing: `refill` writes it again."""
+    """A preallocated file next to the ledger. It holds no data, and `refill` recreates it."""
 
     def __init__(self, ledger: Path) -> None:
         self._path = ledger.with_name(f"{ledger.name}.reserve")
         self._wal = ledger.with_name(f"{ledger.name}-wal")
 
     def room_bytes(self) -> int:
-        """What the ledger can still write: the reserve, and what is free on the disk."""
+        """Return how much the ledger can still write: the reserve plus the disk's free space."""
         return _size(self._path) + self.free_bytes()
 
     def is_needed(self) -> bool:
-        """Is the disk so full that the ledger draws on the reserve, or is about to?"""
+        """Return whether the disk is so full that the ledger is using the reserve, or is about to."""
         return self.free_bytes() < SLICE_BYTES or self.room_bytes() < RESERVE_BYTES
 
     def free_bytes(self) -> int:
-        """Of the disk; 0 if it does not tell."""
+        """Return the disk's free space, or 0 if it cannot be determined."""
         try:
             disk = os.statvfs(self._path.parent)
         except OSError:
@@ -38,7 +38,7 @@ class Reserve:
         return disk.f_bavail * disk.f_frsize
 
     def release(self) -> bool:
-        """Give up a slice. False if there is none."""
+        """Free one slice of the reserve. Return False if none is left."""
         size = _size(self._path)
         try:
             os.truncate(self._path, max(0, size - SLICE_BYTES))
@@ -47,9 +47,9 @@ class Reserve:
         return size > 0
 
     def refill(self) -> None:
-        """Take what is missing, if the disk has twice as much. In the thread that writes the ledger.
+        """Top up the reserve if the disk has twice the missing amount free. Call this from the writer thread.
 
-        SQLite's log gets its blocks in advance, too: where root has filled the disk, others get no freed block.
+        SQLite's WAL is preallocated too, because on a disk that root has filled, other users cannot use freed blocks.
         """
         for path, wanted, flags in ((self._path, RESERVE_BYTES, os.O_CREAT), (self._wal, WAL_BYTES, 0)):
             if 0 < 2 * (wanted - _size(path)) <= self.free_bytes():

@@ -1,6 +1,6 @@
-"""Reads what can be read of a damaged ledger file. Nothing here raises for damage."""
+"""Salvages the readable parts of a damaged ledger file. Damage never raises an error here."""
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import contextlib
@@ -23,16 +23,16 @@ _UNREADABLE = (errors.Corrupt, errors.InternalError, errors.ProtocolError, Value
 
 
 class Salvage(LedgerReader):
-    """Raises NoSpace if the file cannot be opened."""
+    """A reader that tolerates damage. Raises NoSpace if the file cannot be opened."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path, may_create=True)
-        self._db.text_factory = lambda data: data.decode(errors="replace")  # the checksum rejects it then
+        self._db.text_factory = lambda data: data.decode(errors="replace")  # the checksum then rejects the record
         self._failures = 0
         self._has_checksums = list(self._until_damage("PRAGMA user_version")) != [(1,)]
 
     def state(self) -> State | None:
-        """What its rows should add up to, if it ever had any."""
+        """Return the recorded applied state and digest, or None if they are damaged or the ledger was never used."""
         with contextlib.suppress(*_UNREADABLE):
             self._select(f"SELECT {schema.columns('meta')} FROM meta")
             if (level := self.level).voters:
@@ -40,29 +40,29 @@ class Salvage(LedgerReader):
         return None
 
     def log(self) -> tuple[LogEntry, ...] | None:
-        """None if it is damaged."""
+        """Return the Raft log, or None if it is damaged."""
         with contextlib.suppress(*_UNREADABLE):
             return self.entries()
         return None
 
     def meta(self, key: str) -> str:
-        """Empty if it is damaged."""
+        """Return a metadata value, or "" if it is missing or damaged."""
         with contextlib.suppress(*_UNREADABLE):
             return self.recall(key) or ""
         return ""
 
     def has_all_rows(self) -> bool:
-        """Is the damage elsewhere than in the rows?"""
+        """Return whether all rows are readable and match the digest."""
         with contextlib.suppress(*_UNREADABLE):
             return sum(map(row_checksum, self.all_rows())) & DIGEST_MASK == self.digest
         return False
 
     def intact_dropped(self) -> Iterator[Dropped]:
-        """As `dropped`."""
+        """Yield the intact records of dropped content, by CID."""
         return (Dropped(*record[:2]) for record in self._intact("dropped", "ORDER BY cid"))
 
     def intact_rows(self) -> Iterator[Row]:
-        """Removals, and then rows; some may come twice."""
+        """Yield the intact tombstones, then the intact rows. Some may repeat."""
         for table in ("gone", "rows"):
             for record in self._around_damage(table):
                 with contextlib.suppress(*_UNREADABLE):
@@ -71,7 +71,7 @@ class Salvage(LedgerReader):
                     yield row
 
     def _around_damage(self, table: str) -> Iterator[tuple[Any, ...]]:
-        """A scan ends at the first damaged page. Then go from the other end, and by the index."""
+        """Scan a table. If a damaged page ends the scan, also scan from the other end and through the index."""
         failures = self._failures
         yield from self._intact(table, f"ORDER BY {PLACE}")
         if self._failures == failures:

@@ -1,6 +1,6 @@
-"""The ledger's SQLite file: its tables, their checksums, the migration from format 1, and what SQLite's errors mean."""
+"""Defines the ledger's SQLite tables, their checksums and the migration from format 1, and maps SQLite errors."""
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import os
@@ -19,15 +19,15 @@ from p2pfs.store.meta.catalog_schema import is_damage
 
 SCHEMA = 2
 APPLICATION_ID = 0x7032706C
-"""`p2pl`: what `file` shows."""
+"""`p2pl` in ASCII, as shown by `file`."""
 PLACE = "kind, bucket, key, version"
 CHECKSUMMED = {
     "rows": f"{PLACE}, seq, value", "gone": f"{PLACE}, seq, NULL", "usage": "kind, bucket, rows, bytes",
     "dropped": "cid, at_ms", "meta": "key, value", "log": "seq, term, body, voters, hash",
 }
-"""By table, what the `checksum` of a record covers. The sizes of rows are covered by their sums in `usage`."""
+"""The columns that a record's `checksum` covers, by table. Row sizes are covered by their sums in `usage`."""
 DIGEST = "digest"
-"""Key of `meta`: the sum of the checksums of all rows."""
+"""A `meta` key: the sum of all row checksums."""
 
 _FORMAT_1 = f"""
 CREATE TABLE rows (
@@ -55,32 +55,32 @@ _TRANSIENT = {
 
 
 def checksum(*fields: object) -> int:
-    """Of a record of any table. The body of a log entry counts by its hash."""
+    """Return the checksum of a record of any table. A log entry's body is included by its hash."""
     return ledger_dump.checksum(*(xxhash.xxh3_64_intdigest(it) if type(it) is bytes else it for it in fields))
 
 
 def with_checksum(*fields: object) -> tuple[object, ...]:
-    """A record as it is written."""
+    """Return the fields followed by their checksum, ready to insert."""
     return *fields, checksum(*fields)
 
 
 def is_intact(record: Sequence[Any]) -> bool:
-    """Does a record, selected as `columns` says, match its checksum?"""
+    """Return whether a record that was selected with `columns` matches its checksum."""
     return bool(checksum(*record[:-1]) == record[-1])
 
 
 def columns(table: str) -> str:
-    """What to select, so that records can be verified."""
+    """Return the columns to select so that a table's records can be verified."""
     return f"{CHECKSUMMED[table]}, checksum"
 
 
 def new_id() -> str:
-    """The half of a voter's id that names its copy of the ledger."""
+    """Generate the part of a voter id that identifies its copy of the ledger."""
     return os.urandom(8).hex()
 
 
 def connect(path: Path, may_create: bool = False) -> sqlite3.Connection:
-    """Raises NoSpace."""
+    """Open a connection in autocommit mode. Raises NoSpace."""
     uri = f"{path.absolute().as_uri()}?mode={'rwc' if may_create else 'rw'}"
     with translated_errors(path):
         return sqlite3.connect(uri, timeout=10.0, isolation_level=None, check_same_thread=False, uri=True)
@@ -88,7 +88,7 @@ def connect(path: Path, may_create: bool = False) -> sqlite3.Connection:
 
 @contextmanager
 def translated_errors(path: Path) -> Iterator[None]:
-    """Raises Corrupt for a damaged file, NoSpace for what may pass, and InternalError for what no retry would mend."""
+    """Translate SQLite errors: Corrupt for damage, NoSpace for transient ones, InternalError for permanent ones."""
     try:
         yield
     except UnicodeDecodeError as error:  # SQLite's message quotes the damage
@@ -104,7 +104,7 @@ def translated_errors(path: Path) -> Iterator[None]:
 
 
 def format_of(db: sqlite3.Connection, path: Path) -> int:
-    """0 for an empty file. Raises Refused for a later version's file, or another program's; Corrupt."""
+    """Return the format version, or 0 for an empty file. Raises Corrupt, or Refused for a newer or foreign file."""
     tables = {name for (name,) in db.execute("SELECT name FROM sqlite_master")}
     application, version = (db.execute(f"PRAGMA {name}").fetchone()[0] for name in ("application_id", "user_version"))
     if not tables:
@@ -117,7 +117,7 @@ def format_of(db: sqlite3.Connection, path: Path) -> int:
 
 
 def upgrade(db: sqlite3.Connection, found: int) -> None:
-    """From an empty file, or format 1, to the current format. In the caller's transaction."""
+    """Migrate an empty file or format 1 to the current format, in the caller's transaction."""
     if not found:
         for statement in _FORMAT_1.split(";"):
             db.execute(statement)
@@ -132,7 +132,7 @@ def upgrade(db: sqlite3.Connection, found: int) -> None:
 
 
 def sums(db: sqlite3.Connection, table: str, by_index: bool = False) -> tuple[int, int]:
-    """Of the checksums and of the seqs of `rows` or `gone`. SQLite does all of it, without the interpreter's lock."""
+    """Sum the checksums and the seqs of `rows` or `gone`. SQLite does all the work, without holding the GIL."""
     source = f"INDEXED BY {table}_by_seq WHERE seq >= 0" if by_index else "NOT INDEXED"
     high, low, seqs = db.execute(
         f"SELECT sum(checksum >> 32), sum(checksum & 0xffffffff), sum(seq % 2147483647) FROM {table} {source}"

@@ -1,4 +1,4 @@
-"""Reads the ledger of a discarded history, for the changes that the current history may not have."""
+"""Reads the ledger of a discarded history to find changes that the current history may be missing."""
 
 from __future__ import annotations
 
@@ -30,10 +30,10 @@ class Superseded(Salvage):
         common = last_common(self._level, current) or 0
         self.history = f"{self._level.hash:x}"
         self.fork = common if common < self._level.seq or self.meta(PARTIAL) == "yes" else 0
-        """The last change that both histories have. 0 if they differ although their terms do not tell where."""
+        """The last change common to both histories, or 0 if they differ but their terms do not show where."""
 
     def candidates(self) -> Iterator[Row]:
-        """Rows and removals for `is_own`. Those in the log count: their leader may have acknowledged them."""
+        """Yield rows and tombstones to test with `is_own`, including logged ones, which may have been acknowledged."""
         entries = () if self._is_same_history else self.log() or ()
         logged = {row.place: row for entry in entries for row in rows_of(entry)}
         after = 0 if self._current_lacks_rows else self.fork
@@ -43,7 +43,7 @@ class Superseded(Salvage):
         yield from logged.values()
 
     def is_own(self, row: Row, current: LedgerReader) -> bool:
-        """False if the current history had that change, too, and has replaced it since."""
+        """Return False if the current history also had this change and has since overwritten it."""
         if row.seq <= self.fork:
             return current.last_change(row.place) < row.seq
         return not self._is_same_history or current.last_change(row.place) <= self._level.seq
@@ -54,7 +54,7 @@ class Superseded(Salvage):
         return False
 
     def remove(self) -> None:
-        """All that could be read is kept elsewhere. A file that could not be read whole goes to quarantine."""
+        """Delete the file once its readable content is saved elsewhere. A partly unreadable file is quarantined."""
         is_intact = self.has_all_rows()
         self.close()
         try:

@@ -1,6 +1,6 @@
-"""Changes the rows of the ledger's SQLite file, and keeps their usage and digest in step. For one native thread."""
+"""Writes rows to the ledger's SQLite file and keeps their usage and digest consistent. Used by one native thread."""
 
-# ruff: noqa: S608  SQL is put together from constants of this file only; every value is bound.
+# ruff: noqa: S608  SQL is built only from constants; every value is bound.
 from __future__ import annotations
 
 import collections
@@ -21,13 +21,13 @@ from p2pfs.store.meta.ledger_schema import PLACE, with_checksum
 from p2pfs.store.meta.quotas import Quotas
 
 MARKS = "marks"
-"""Key: by day, up to which change the rows were when it began."""
+"""A `meta` key: for each day, the applied seq at its start."""
 
 
 class Ledger(LedgerReader):
-    """The ledger in `path`; it is created, or migrated to the current format, if need be.
+    """The ledger at `path`, created or migrated to the current format if necessary.
 
-    Raises Refused for another program's file, or a later version's; Corrupt; NoSpace.
+    Raises Corrupt, NoSpace, and Refused if another program or a newer version wrote the file.
     """
 
     def __init__(self, path: Path) -> None:
@@ -35,12 +35,12 @@ class Ledger(LedgerReader):
         try:
             with self._errors():
                 self.found_format = schema.format_of(self._db, path)
-                """0: there was no file, or an empty one."""
+                """The format on opening, or 0 if the file was missing or empty."""
                 self._db.execute("PRAGMA journal_mode = WAL")
             if 0 < self.found_format < schema.SCHEMA:
-                self.check_structure()  # or damage would get checksums
+                self.check_structure()  # otherwise the migration would give damaged data valid checksums
             if self.found_format < schema.SCHEMA:
-                with self.writing(is_synced=self.found_format > 0):  # a new one says nothing yet that has to last
+                with self.writing(is_synced=self.found_format > 0):  # a new file has nothing to make durable yet
                     schema.upgrade(self._db, self.found_format)
         except BaseException:
             self._db.close()
@@ -48,7 +48,7 @@ class Ledger(LedgerReader):
 
     @contextmanager
     def writing(self, is_synced: bool = True) -> Iterator[None]:
-        """All that is written in the block, or nothing. Not synced: a power loss may undo it, and what comes later."""
+        """Run the `with` block in a transaction. Unless it is synced, a power loss may undo it and later ones."""
         with self._errors():
             self._db.execute(f"PRAGMA synchronous = {'FULL' if is_synced else 'NORMAL'}")
             self._db.execute("BEGIN IMMEDIATE")
@@ -61,15 +61,15 @@ class Ledger(LedgerReader):
                 raise
 
     def remember(self, notes: dict[str, str]) -> None:
-        """Keep small texts; in the block of `writing`."""
+        """Set metadata values. Call this inside `writing`."""
         self._insert("meta", [with_checksum(*note) for note in notes.items()])
 
     def note_level(self, level: AppliedState, with_terms: bool = True) -> None:
-        """Up to where the rows are; in the block of `writing`. The terms seldom change, and can be many."""
+        """Record the applied state, inside `writing`. The terms can be left out: they may be many and rarely change."""
         self.remember({"level": json.dumps(level[:-1])} | ({"terms": json.dumps(level.terms)} if with_terms else {}))
 
     def decide(self, changes: Sequence[Change], seq: int) -> tuple[list[Row], list[RowKey | None]]:
-        """What comes of these, made one after the other as change `seq`; and for each that is not made, why."""
+        """Evaluate changes in order as entry `seq`. Return the resulting rows, and why each was rejected, or None."""
         places = {place for change in changes for place, _ in change.seen}
         before = {place: row.seq for place, row in self.rows_at(places).items()}
         overlay, quotas = Overlay(before, seq), Quotas(self.row, lambda *them: self.usage(*them).bytes)
@@ -81,7 +81,7 @@ class Ledger(LedgerReader):
         return overlay.rows, refused
 
     def take(self, rows: Iterable[Row]) -> Changed:
-        """Write rows, older changes first. In the block of `writing`."""
+        """Write rows, which must be ordered oldest first. Call this inside `writing`."""
         rows = list(rows)
         before = self._present({row.place for row in rows})
         now: dict[RowKey, Row] = {}
@@ -122,23 +122,23 @@ class Ledger(LedgerReader):
         return Changed(taken, dropped, list(digests.items()))
 
     def keep_dropped(self, dropped: Iterable[Dropped]) -> None:
-        """In the block of `writing`."""
+        """Record dropped content. Call this inside `writing`."""
         self._insert("dropped", [with_checksum(*it) for it in dropped])
 
     def clear(self) -> None:
-        """Remove all rows. In the block of `writing`."""
+        """Remove all rows. Call this inside `writing`."""
         for table in ("rows", "gone", "usage"):
             self._db.execute(f"DELETE FROM {table}")
         self.remember({schema.DIGEST: "0"})
 
     def _insert(self, table: str, rows: Sequence[tuple[Any, ...]]) -> None:
-        """Many by one statement: after each one this thread waits for the interpreter's lock."""
+        """Insert many rows per statement, because this thread must reacquire the GIL after each statement."""
         for first in range(0, len(rows), STATEMENT_ROWS):
             some = rows[first : first + STATEMENT_ROWS]
             self._db.execute(f"INSERT OR REPLACE INTO {table} {values(some)}", [*chain(*some)])
 
     def forget(self, now_ms: int, grace_ms: int, days: int) -> None:
-        """Let go of what somebody might have wanted back, after `grace_ms`, and of what is gone for so many days."""
+        """Purge records of dropped content after `grace_ms`, and tombstones after `days` days."""
         day = now_ms // (24 * 3600 * 1000)
         marks: dict[str, int] = json.loads(self.recall(MARKS) or "{}")
         marks.setdefault(str(day), self.level.seq)

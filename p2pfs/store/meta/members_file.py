@@ -1,8 +1,8 @@
-"""The members that a node knows, on its disk: where to look for the others at the next start, and how many they are.
+"""Persists the member list, so that a restarted node knows where the other members are and how many there are.
 
-A file of its own beside the catalog, one membership row a line (JSON, as it travels): who lost the catalog must not
-think that he is alone, and acknowledge stores that only he holds. Each row has a checksum, and the file has
-a second copy, so that one damaged or outdated file loses no member.
+The file has one membership row per line, in its JSON wire format. It is separate from the catalog, because a node that
+lost its catalog must not conclude that it is alone and acknowledge writes that only it holds. Each row has a checksum
+and the file has a second copy, so one damaged or outdated file loses no member.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ log = logging.getLogger(__name__)
 FILE = "members.jsonl"
 COPIES = (FILE, "members.copy")
 MAX_LINE = 8192
-"""Bytes of a row; a longer one is none, and neither is what comes after them."""
+"""The longest row, in bytes. A longer line is invalid, including its remainder."""
 
 
 def save_members(data_dir: Path, rows: Iterable[Member]) -> None:
-    """Replace what is kept. Durable on return. Raises NoSpace, Busy, Refused."""
+    """Durably replace both copies of the list. Raises NoSpace, Busy, Refused."""
     lines = [add_checksum(json.dumps(row.to_wire(), sort_keys=True).encode("ascii")) + b"\n" for row in rows]
     for name in COPIES:
         write_atomically(data_dir / name, b"".join(lines))
 
 
 def load_members(data_dir: Path) -> list[Member]:
-    """The newest row of each member in either copy. A line that cannot be read is left out."""
+    """Return the newest row for each member from either copy. Unreadable lines are skipped."""
     newest: dict[str, Member] = {}
     for row in (row for name in COPIES for row in _load(data_dir / name)):
         if row.id not in newest or row.precedence > newest[row.id].precedence:
@@ -43,7 +43,7 @@ def load_members(data_dir: Path) -> list[Member]:
 
 
 def is_list_lost(data_dir: Path) -> bool:
-    """No copy has a row, and none is the empty file of a node that is alone. Also true before the first save."""
+    """Return whether neither copy has a row or is the empty file of a lone node. Also true before the first save."""
     is_alone = any(path.is_file() and not path.stat().st_size for path in (data_dir / name for name in COPIES))
     return not is_alone and not load_members(data_dir)
 

@@ -1,4 +1,4 @@
-"""Buckets that may hold so many bytes and no more."""
+"""Enforces the size quotas of buckets when ledger changes are evaluated."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from p2pfs.core.meta.ledger import FULL, Change, Row, RowKey
 
 
 class Quotas:
-    """Looks at changes that are decided together, one after the other."""
+    """Tracks bucket usage across a batch of changes that are evaluated in order."""
 
     def __init__(self, row: Callable[[RowKey], Row | None], used: Callable[[str, str], int]) -> None:
-        """`row`: what is there; `used`: the bytes of a kind in a bucket."""
+        """`row` looks up a stored row. `used` returns the bytes used by one kind of row in a bucket."""
         self._row = row
         self._used_by = used
         self._limits: dict[str, int] = {}
         self._used: collections.Counter[str] = collections.Counter()
 
     def decide(self, change: Change, take: Callable[[Change], RowKey | None]) -> RowKey | None:
-        """What `take` says of the change; if it would make a bucket larger than it may be, FULL and the bucket."""
+        """Return the result of `take`, or `RowKey(FULL, bucket)` if the change would exceed a bucket's quota."""
         growth: dict[str, int] = collections.defaultdict(int)
         for place, value in change.rows:
             if place.kind in (OBJECT, VERSION, PART) and self._limit(place.bucket):
@@ -36,7 +36,7 @@ class Quotas:
         return refused
 
     def _limit(self, bucket: str) -> int:
-        """0: none."""
+        """Return the bucket's quota in bytes, or 0 if it has none."""
         if bucket not in self._limits:
             row = self._row(RowKey(BUCKET, "", bucket))
             quota = json.loads(row.value).get("quota", 0) if row is not None and row.value else 0

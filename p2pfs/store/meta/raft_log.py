@@ -1,6 +1,6 @@
-"""What a Raft voter must not forget, in the ledger's own file: then a table and the log after it always fit together.
+"""Persists the Raft term, vote and log in the ledger's own file, so that the rows and the log are always consistent.
 
-Blocking, plain Python, for one native thread at a time. `ledger_recovery.py` opens it for a node.
+Calls block, and only one native thread may use the storage at a time. `ledger_recovery.py` opens it for a node.
 """
 
 from __future__ import annotations
@@ -27,29 +27,29 @@ from p2pfs.store.meta.ledger_writer import Ledger
 T = TypeVar("T")
 
 FROM_NOTHING = "from-nothing"
-"""Key: `yes` while all rows are from pages that began with the first change."""
+"""A `meta` key that is `yes` while all rows come from snapshot chunks that started at the first change."""
 FILES = "files"
-"""Key: `fingerprint` as it was when the voter got its id."""
+"""A `meta` key: the value of `fingerprint` when the voter got its id."""
 PARTIAL = "partial"
-"""Key: `yes` while the table is a salvaged one that may lack rows."""
+"""A `meta` key that is `yes` while the table is salvaged and may be missing rows."""
 
 
 class Alerts(NamedTuple):
-    """What the rows say needs an operator."""
+    """The incidents and the number of conflicts in the ledger, which need an operator's attention."""
 
     incidents: tuple[Row, ...] = ()
     conflicts: int = 0
 
 
 class RaftStorage(Ledger):
-    """The ledger, with the log of commands that are not in its rows yet, its second copy, and its reserve."""
+    """The ledger together with its log of unapplied commands, its journal and its disk reserve."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(path)
         self.journal, self.reserve = Journal(path), Reserve(path)
         self.is_partial = False
         self.id = ""
-        """Another id for each file that was begun or copied: what a voter promised, such a file may not know."""
+        """Changes when the file is recreated or copied, since it may have lost votes and acknowledged entries."""
         self.alerts = Alerts()
         self.clearings = 0
         self._terms: object = None
@@ -61,17 +61,17 @@ class RaftStorage(Ledger):
             raise
 
     def reload(self) -> None:
-        """Read what the attributes hold."""
+        """Refresh the cached attributes from the database."""
         self.id, self.is_partial = self.recall("id") or "", self.recall(PARTIAL) == "yes"
         self._read_alerts()
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close the journal and the database."""
         self.journal.close()
         super().close()
 
     def saved(self) -> Saved:
-        """As it was written last."""
+        """Load the persisted Raft state. Raises Corrupt if the log has a gap."""
         term, vote = int(self.recall("term") or 0), self.recall("vote") or ""
         level, entries = self.level, self.entries()
         if not follow(level, entries):
@@ -79,29 +79,29 @@ class RaftStorage(Ledger):
         return Saved(term, vote, level, entries, self.is_partial)
 
     def fingerprint(self) -> str:
-        """What a copy of the data directory cannot keep: `format` is never rewritten, and nobody can set a ctime."""
+        """Return a value that no copy of the directory shares: `format` is never rewritten, and ctime cannot be set."""
         try:
             return f"{self.path.with_name(FORMAT_FILE).stat().st_ctime_ns} {self.path.stat().st_ino}"
         except OSError as error:
             raise disk_error(f"cannot look at {error.filename}", error) from error
 
     def note(self, notes: dict[str, str]) -> None:
-        """Keep small texts. Durable."""
+        """Durably set metadata values."""
         self._commit(lambda: self.remember(notes))
         self.reload()
 
     # --- Raft ----------------------------------------------------------------------------------------
 
     def begin(self, saved: Saved) -> None:
-        """Write down how a ledger begins. Durable."""
+        """Durably write the initial state of a ledger."""
         self._change((), saved.level, Write(saved.term, saved.vote, None, saved.entries))
 
     def write(self, write: Write) -> None:
-        """A vote, and what was added to the log. Durable."""
+        """Durably write the term, the vote and new log entries."""
         self._commit(lambda: self.write_log(write))
 
     def write_log(self, write: Write) -> None:
-        """In the block of `writing`."""
+        """Write the term, the vote and the log changes. Call this inside `writing`."""
         self.remember({"term": str(write.term), "vote": write.vote})
         if write.cut is not None:
             self._db.execute("DELETE FROM log WHERE seq > ?", (write.cut,))
@@ -111,9 +111,9 @@ class RaftStorage(Ledger):
         ])
 
     def apply(self, entries: Iterable[LogEntry], level: AppliedState) -> Changed:
-        """Committed commands become rows. Not synced: the log has them until it is."""
+        """Apply committed commands to the rows. No sync is needed, because the log retains them until one happens."""
         def prepare() -> None:
-            if self.is_partial:  # It was elected all the same, and its first entry reports the loss.
+            if self.is_partial:  # It was elected regardless, and its first entry reports the loss.
                 self.remember({PARTIAL: "no"})
 
         changed = self._change([row for entry in entries for row in rows_of(entry)], level, None, prepare)
@@ -122,11 +122,11 @@ class RaftStorage(Ledger):
 
     @property
     def is_from_nothing(self) -> bool:
-        """All rows are from pages that began with the first change."""
+        """Whether all rows come from snapshot chunks that started at the first change."""
         return self.recall(FROM_NOTHING) == "yes"
 
     def take_page(self, rows: Sequence[Row], write: Write, level: AppliedState, is_first: bool) -> Changed:
-        """Rows of another node's ledger; `is_first`: in place of all that is here. Durable."""
+        """Durably install a snapshot chunk from another node. With `is_first`, it replaces all local rows."""
         if is_first:
             self.journal.fall_behind()
             self.clearings += 1
@@ -142,14 +142,15 @@ class RaftStorage(Ledger):
         return changed
 
     def make_partial(self) -> None:
-        """Take a table that is still being fetched for a salvaged one. Durable."""
+        """Durably mark a table whose snapshot transfer is unfinished as salvaged."""
         level = self.level
         level = level._replace(seq=max(level.seq, self.last_written()), patched=0, goal=0, hash=0, terms=())
         self._change((), level, Write(level.term, "", 0), lambda: self.remember({PARTIAL: "yes"}))
         self.journal.fall_behind()
 
     def _change(
-        self, rows: Sequence[Row], level: AppliedState, write: Write | None = None, prepare: Callable[[], None] = lambda: None
+        self, rows: Sequence[Row], level: AppliedState, write: Write | None = None,
+        prepare: Callable[[], None] = lambda: None,
     ) -> Changed:
         with_terms = level.terms is not self._terms
 
@@ -173,11 +174,13 @@ class RaftStorage(Ledger):
         return changed
 
     def settle(self) -> None:
-        """Mark the data directory as one with buckets: a version that does not know them would collect their blocks,
-        and a node that finds the mark without a ledger knows that it has lost one.
+        """Mark the data directory as having a ledger.
+
+        This locks out older versions, which would garbage-collect the blocks of buckets. It also lets a node that finds
+        the mark without a ledger know that it has lost one.
         """
         if not has_had_ledger(self.path.parent):
-            self.flush()  # the file was made without a sync, for most nodes never need it
+            self.flush()  # the file was created without a sync, because most nodes never need it
         raise_format(str(self.path.parent))
         if self.recall(FILES) != (fingerprint := self.fingerprint()):
             self.note({FILES: fingerprint})
@@ -188,10 +191,10 @@ class RaftStorage(Ledger):
         count = sum(usage.rows for (kind, _), usage in self.groups().items() if kind.startswith(conflicts.PREFIX))
         self.alerts = Alerts(tuple(self.after(RowKey(INCIDENT), MAX_ROWS)), count)
 
-    # --- the second copy -----------------------------------------------------------------------------
+    # --- the journal ---------------------------------------------------------------------------------
 
     def install_journal(self, draft: Draft, clearings: int) -> None:
-        """`clearings`: as it was before the draft was begun. Raises NoSpace."""
+        """Install a draft, or discard it if `clearings` has changed since the draft was started. Raises NoSpace."""
         if clearings == self.clearings:
             self.journal.install(draft, self)
         else:
@@ -200,7 +203,7 @@ class RaftStorage(Ledger):
     # --- a full disk ---------------------------------------------------------------------------------
 
     def decide(self, changes: Sequence[Change], seq: int) -> tuple[list[Row], list[RowKey | None]]:
-        """What is left of the reserve is for changes that free space."""
+        """Like `Ledger.decide`, but on a full disk keep the rest of the reserve for changes that free space."""
         room = self.reserve.room_bytes()
         fits = [room >= RESERVE_BYTES or (room >= LAST_BYTES and not _only_adds(change)) for change in changes]
         rows, refused = super().decide([change for change, does in zip(changes, fits, strict=True) if does], seq)
@@ -208,7 +211,7 @@ class RaftStorage(Ledger):
         return rows, [next(outcomes) if does else RowKey(FULL) for does in fits]
 
     def _commit(self, job: Callable[[], T], is_synced: bool = True) -> T:
-        """Run `job` in a transaction. On a full disk, first reuse SQLite's log, and then draw on the reserve."""
+        """Run `job` in a transaction. On a full disk, first reuse SQLite's WAL and then draw on the reserve."""
         if not self._is_settled:
             require_mounted(self.path.parent)
         is_first_failure = True
@@ -224,41 +227,41 @@ class RaftStorage(Ledger):
                     self.flush()
 
     def flush(self) -> None:
-        """Move SQLite's log into the file, durably, as far as no reader needs it."""
+        """Durably checkpoint as much of SQLite's WAL as readers allow."""
         with self._errors():
             self._db.execute("PRAGMA synchronous = FULL")
             self._db.execute("PRAGMA wal_checkpoint(PASSIVE)")
 
 
 def require_mounted(data_dir: Path) -> None:
-    """Nothing is written into an empty mount point. Raises NoSpace."""
+    """Raise NoSpace unless this is a data directory, to prevent writes into an empty mount point."""
     if not is_data_dir(data_dir):
         raise errors.NoSpace(f"{data_dir} holds no data: is its disk mounted?")
 
 
 def has_had_ledger(data_dir: Path) -> bool:
-    """Does the data directory have the mark of `RaftStorage.settle`?"""
+    """Return whether `RaftStorage.settle` has marked the data directory."""
     return (_read_format(str(data_dir)) or PLAIN) > PLAIN
 
 
 def _only_adds(change: Change) -> bool:
-    """Not so conflicts: garbage collection waits for them."""
+    """Return whether a change only adds data. Bucket rows are exempt, as are conflicts, which GC waits for."""
     return all(
         value is not None and not place.kind.startswith((BUCKET, conflicts.PREFIX)) for place, value in change.rows
     )
 
 
 def follow(level: AppliedState, entries: Sequence[LogEntry]) -> bool:
-    """Are these the entries right after that table?"""
+    """Return whether the entries continue from the applied state without a gap."""
     return all(entry.seq == seq for seq, entry in enumerate(entries, level.seq + 1))
 
 
 def command(rows: Iterable[Row]) -> bytes:
-    """What the log has of rows: they get their number from their entry."""
+    """Encode rows as the body of a log entry. Their seq is omitted, because the entry supplies it."""
     return json.dumps([[*row.place, row.value] for row in rows], separators=(",", ":")).encode("ascii")
 
 
 def rows_of(entry: LogEntry) -> Iterable[Row]:
-    """The rows that an entry makes."""
+    """Decode the rows that a log entry writes."""
     for *place, value in json.loads(entry.body) if entry.body else ():
         yield Row(RowKey(*place), entry.seq, value)

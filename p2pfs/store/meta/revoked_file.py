@@ -1,4 +1,4 @@
-"""The revoked ids that a node knows, on its disk: one a line, beside the list of members, in two copies."""
+"""Persists the list of revoked ids, one per line, in two copies next to the member list."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ MAX_BYTES = MAX_IDS * 64
 
 
 def save_revoked(data_dir: Path, ids: list[str]) -> None:
-    """Replace what is kept. Durable on return. Raises NoSpace, Busy, Refused."""
+    """Durably replace both copies of the list. Raises NoSpace, Busy, Refused."""
     for name in COPIES:
         write_atomically(data_dir / name, "".join(f"{id}\n" for id in ids).encode("ascii"))
 
 
 def load_revoked(data_dir: Path) -> list[str]:
-    """The ids in either copy. Raises Refused when a file is there and cannot be read: they would get in again.
+    """Return the ids in either copy. Invalid lines are logged and skipped.
 
-    A line that is no id is left out, loudly.
+    Raises Refused if a file exists but cannot be read, because ignoring it would readmit revoked ids.
     """
     return list(dict.fromkeys(id for name in COPIES for id in _load(data_dir / name)))
 
 
 def repair_revoked(data_dir: Path, ids: list[str]) -> None:
-    """Write the copies again unless both have these ids. A failure is logged: the next start tries again."""
+    """Rewrite the copies unless both have exactly these ids. A failure is logged, and the next start retries."""
     if any(set(_load(data_dir / name)) != set(ids) for name in COPIES):
         try:
             save_revoked(data_dir, ids)
