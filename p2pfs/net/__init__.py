@@ -1,1 +1,1 @@
-"""Sockets in blocking style, every wait with a deadline. Knows no disks and no gevent."""
+"""Networking on blocking sockets, with a deadline on every wait. This code depends on neither storage nor gevent."""

@@ -1,10 +1,13 @@
-"""Keys and certificates: the authority that a cluster's secret derives, and what it issues. X.509 by `cryptography`.
+"""Derives the cluster's certificate authority (CA) from its secret, and issues and parses X.509 certificates.
 
-Every node derives the same authority: an Ed25519 key by HKDF-SHA256 (RFC 5869) from the secret, and a certificate with
-fixed names, serial and dates, which is byte-identical everywhere, since Ed25519 signatures are deterministic.
-An id, a node's or a client's, is the hash of its public key, in whatever certificate that key is. A client's role is an
-organizational unit of the subject, `p2pfs-read` say: any authority can issue such certificates.
-An invitation's token is a secret as well, and its authority vouches for the node and the guest to each other.
+Every node derives the same CA: an Ed25519 key from the secret by HKDF-SHA256 (RFC 5869), and a certificate with fixed
+names, serial number and dates. That certificate is byte-identical everywhere, because Ed25519 signatures are
+deterministic.
+
+The id of a node or client is the hash of its public key, whichever certificate holds that key. A client's role is an
+organizational unit of the subject, such as `p2pfs-read`, so any CA can issue such certificates.
+
+An invitation token is also a secret. Its CA authenticates the inviting node and the guest to each other.
 """
 
 from __future__ import annotations
@@ -27,25 +30,25 @@ from p2pfs.core.auth.rights import Right
 Key = Ed25519PrivateKey
 PublicKey = Ed25519PublicKey
 MAX_REQUEST = 4096
-"""Bytes of a request for a certificate."""
+"""The largest certificate signing request, in bytes."""
 DAYS = 3650
-"""A certificate's validity: it is issued anew at each start, and what ends a membership is a new secret."""
+"""A certificate's lifetime. It is reissued at each start, and a new secret is what ends a membership."""
 _EPOCH = datetime.datetime(2025, 1, 1, tzinfo=datetime.UTC)
 _STRANGE = (
     InternalError, TypeError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.InvalidVersion,
     x509.UnsupportedGeneralNameType,
 )
-"""What `cryptography` raises, beside ValueError, for bytes that it cannot take. TypeError: also without a password."""
+"""What `cryptography` raises for unusable input, besides ValueError. TypeError also means a missing password."""
 _END = datetime.datetime(2125, 1, 1, tzinfo=datetime.UTC)
 
 
 class Purpose(NamedTuple):
-    """What a secret is for: the same text as two kinds of secret makes two authorities."""
+    """The use of a secret. The same secret yields a different CA for each purpose."""
 
     title: str
-    """The first word of the authority's name."""
+    """The first word of the CA's common name."""
     info: bytes
-    """Of HKDF."""
+    """The `info` parameter of HKDF."""
 
 
 CLUSTER = Purpose("cluster", b"p2pfs cluster authority, Ed25519, version 1")
@@ -60,22 +63,22 @@ class Authority(NamedTuple):
 
     @property
     def pem(self) -> bytes:
-        """The certificate; no secret."""
+        """The CA's public certificate in PEM format."""
         return self.certificate.public_bytes(serialization.Encoding.PEM)
 
     @property
     def fingerprint(self) -> str:
-        """SHA-256 of the certificate, in hex: the cluster's name for itself."""
+        """The certificate's SHA-256 in hex, which identifies the cluster."""
         return self.certificate.fingerprint(hashes.SHA256()).hex()
 
     @property
     def name(self) -> str:
-        """As `read` gives it for whatever it issued."""
+        """The CA's subject, which `read` returns as the issuer of its certificates."""
         return self.certificate.subject.rfc4514_string()
 
     @property
     def id(self) -> str:
-        """The hash of its key, which is in its name as well; an invitation's id."""
+        """The hash of the CA's key, which is also part of its name. It serves as an invitation's id."""
         return node_id_of(public_bytes(self.key))
 
 
@@ -86,10 +89,10 @@ def _name(common: str, *more: x509.NameAttribute[str]) -> x509.Name:
 
 
 def derive_authority(secret: str, purpose: Purpose = CLUSTER) -> Authority:
-    """The authority of a secret; the same one each time."""
+    """Derive a CA deterministically from a secret."""
     seed = HKDF(algorithm=hashes.SHA256(), length=32, salt=None, info=purpose.info).derive(secret.encode("utf-8"))
     key = Ed25519PrivateKey.from_private_bytes(seed)
-    # The subject carries the key's hash: OpenSSL looks authorities up by name, and during a rotation there are two.
+    # The subject includes the key's hash, because OpenSSL looks up CAs by name and there are two during a rotation.
     name = _name(f"{purpose.title} {node_id_of(public_bytes(key))}")
     certificate = (
         x509.CertificateBuilder()
@@ -104,7 +107,7 @@ def derive_authority(secret: str, purpose: Purpose = CLUSTER) -> Authority:
 
 
 def derive_key(authority: Authority, purpose: bytes) -> bytes:
-    """32 bytes that who knows the authority's secret knows, and nobody else; others for each purpose."""
+    """Derive a 32-byte key for `purpose`, known only to the holders of the CA's secret."""
     return HKDF(algorithm=hashes.SHA256(), length=32, salt=None, info=purpose).derive(
         authority.key.private_bytes_raw()
     )
@@ -119,14 +122,14 @@ def _usage(signs_certificates: bool) -> x509.KeyUsage:
 
 
 def new_key() -> bytes:
-    """A new Ed25519 private key, PEM (PKCS #8, not encrypted)."""
+    """Generate an Ed25519 private key as unencrypted PKCS #8 PEM."""
     return Ed25519PrivateKey.generate().private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
 
 
 def load_key(pem: bytes) -> Key:
-    """A key made by `new_key`. Raises ValueError."""
+    """Parse a key from `new_key`. Raises ValueError."""
     try:
         key = serialization.load_pem_private_key(pem, None)
     except _STRANGE as error:
@@ -137,19 +140,19 @@ def load_key(pem: bytes) -> Key:
 
 
 def public_bytes(key: Key) -> bytes:
-    """The public half as SubjectPublicKeyInfo (DER)."""
+    """Return the public key as a DER SubjectPublicKeyInfo."""
     return key.public_key().public_bytes(
         serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
     )
 
 
 def node_id_of(public_key: bytes) -> str:
-    """The node id of a SubjectPublicKeyInfo: base32 of the first 20 bytes of its SHA-256, 32 characters."""
+    """Return the node id of a SubjectPublicKeyInfo: the first 20 bytes of its SHA-256, as 32 base32 characters."""
     return base64.b32encode(hashlib.sha256(public_key).digest()[:20]).decode("ascii").lower()
 
 
 def issue(authority: Authority, key: Key, common_name: str, now: datetime.datetime, days: int = DAYS) -> bytes:
-    """A member's certificate (PEM) for its key, valid from a day before `now`: clocks may differ."""
+    """Issue a member certificate (PEM), valid from a day before `now` to allow for clock skew."""
     both_ways = [ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]
     end = now + datetime.timedelta(days=days)
     return _issue(authority, key.public_key(), _name(common_name), both_ways, now, end)
@@ -158,7 +161,7 @@ def issue(authority: Authority, key: Key, common_name: str, now: datetime.dateti
 def issue_client(
     authority: Authority, key: PublicKey, name: str, role: str, now: datetime.datetime, end: datetime.datetime
 ) -> bytes:
-    """A client's certificate (PEM), valid from a day before `now`. TLS does not take it for a listener's."""
+    """Issue a client certificate (PEM), valid from a day before `now`. TLS rejects it as a server certificate."""
     unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, rights.ROLE + role)
     subject = _name(rights.CLIENT, unit, x509.NameAttribute(NameOID.USER_ID, name))
     return _issue(authority, key, subject, [ExtendedKeyUsageOID.CLIENT_AUTH], now, end)
@@ -185,13 +188,13 @@ def _issue(
 
 
 def request(key: Key) -> bytes:
-    """A request for a certificate (PKCS #10, PEM): proof of having the key. What the subject is, the issuer says."""
+    """Create a signing request (PKCS #10, PEM) that proves possession of the key. The issuer sets the subject."""
     made = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, None)
     return made.public_bytes(serialization.Encoding.PEM)
 
 
 def requested_key(pem: bytes) -> PublicKey:
-    """The key that somebody wants a certificate for and proves to have. Raises ValueError, whatever the bytes are."""
+    """Verify a signing request and return its public key. Raises ValueError for any invalid input."""
     if len(pem) > MAX_REQUEST:
         raise ValueError(f"it has {len(pem)} bytes, at most {MAX_REQUEST}")
     try:
@@ -208,23 +211,23 @@ def requested_key(pem: bytes) -> PublicKey:
 
 
 class Bearer(NamedTuple):
-    """Whose certificate it is."""
+    """The identity and rights of a certificate's holder."""
 
     id: str
     name: str
-    """A client's user id, a member's common name; the first one, or empty."""
+    """A client's user id or a member's common name: the first if there are several, empty if none."""
     rights: Right | None
-    """A client's; None for a member."""
+    """A client's rights, or None for a member."""
     issuer: str
-    """The name of the authority that issued it (RFC 4514)."""
+    """The name of the issuing CA (RFC 4514)."""
     ends: float
-    """Until when it is valid: Unix time."""
+    """The certificate's expiry as Unix time."""
 
 
 def read(der: bytes) -> Bearer:
-    """The bearer of a certificate that TLS has verified. Raises ValueError.
+    """Parse a certificate that TLS has verified. Raises ValueError.
 
-    Members listen: who has a certificate that is not for that is a client, whatever it is called.
+    Members act as servers, so a certificate that is not valid for servers belongs to a client, whatever its name.
     """
     try:
         certificate = x509.load_der_x509_certificate(der)
@@ -248,7 +251,7 @@ def _may_listen(certificate: x509.Certificate) -> bool:
     try:
         uses = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except (ValueError, x509.ExtensionNotFound, *_STRANGE):
-        return True  # it does not say, or not in a way that we can read: its names decide
+        return True  # the usage is absent or unreadable, so the names decide
     return ExtendedKeyUsageOID.SERVER_AUTH in uses or ExtendedKeyUsageOID.ANY_EXTENDED_KEY_USAGE in uses
 
 
@@ -257,5 +260,5 @@ def _values(subject: x509.Name, oid: x509.ObjectIdentifier) -> list[str]:
 
 
 def read_pem(pem: bytes) -> Bearer:
-    """As `read`, of the first certificate in a PEM file. Raises ValueError."""
+    """Like `read`, for the first certificate in a PEM file. Raises ValueError."""
     return read(x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER))

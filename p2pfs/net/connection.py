@@ -1,4 +1,4 @@
-"""The asking side of a connection: requests out, answers in, in order."""
+"""The client side of a connection: it sends requests and reads their responses in order."""
 
 from __future__ import annotations
 
@@ -22,31 +22,31 @@ Buffer = bytes | memoryview
 
 
 class Connection:
-    """One request at a time. After any fatal error it `is_broken`: out of step, only good for closing."""
+    """Carries one request at a time. After a fatal error it `is_broken`: it is out of sync and can only be closed."""
 
     def __init__(self, stream: Stream, secure: ssl.SSLSocket | None = None) -> None:
         self._stream = stream
         self._secure = secure
         self.is_broken = False
         self.is_answering = False
-        """A streaming answer was not read to its end: the next one to be read would be the rest of it."""
+        """A streaming response has not been read to its end, so the next read would return the rest of it."""
 
     @property
     def parts(self) -> tuple[Stream, ssl.SSLSocket | None]:
-        """What it is made of: for who asks by it from now on, or answers."""
+        """The underlying stream and TLS socket, for a caller that takes over the connection in either role."""
         return self._stream, self._secure
 
     def fileno(self) -> int:
-        """For `poll`."""
+        """Return the socket's descriptor, for `poll`."""
         return self._stream.fileno()
 
     def can_read(self) -> bool:
-        """Did the other end say anything that was not read yet, or hang up?"""
+        """Return whether unread data is waiting or the peer has closed the connection."""
         return self._stream.can_read()
 
     def peer_id(self) -> str | None:
-        """The node id that the other end's certificate proves; None when there is none. Raises IdentityRefused."""
-        from p2pfs.net import tls  # here, so that a client of the control socket does not load ssl
+        """Return the node id from the peer's certificate, or None without TLS. Raises IdentityRefused."""
+        from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
 
         return tls.party_of(self._secure).id if self._secure is not None else None
 
@@ -54,10 +54,10 @@ class Connection:
         self, name: str, *args: Any, body: Buffer | None = None, first_byte_s: float | None = None,
         taken_s: float | None = None,
     ) -> bytes:
-        """Ask, and the whole answer of a verb without parts. Raises the error that it answered with.
+        """Send a request and return its non-streaming response. An error response is raised.
 
-        `first_byte_s` is how long the answer may take to begin; None: as long as docs/PROTOCOL.md gives the verb.
-        `taken_s`: after so long it is waited for only if the other end's host has taken the question.
+        `first_byte_s` is the timeout for the start of the response. None uses the verb's default from docs/PROTOCOL.md.
+        After `taken_s`, the wait continues only if the peer's TCP stack has acknowledged the request.
         """
         with _Watch(self):
             self._send(wire.VERBS[name], args, body, ())
@@ -66,7 +66,7 @@ class Connection:
             return self._stream.read_body(self._last(name, first_byte_s).length)
 
     def request_into(self, view: memoryview, name: str, *args: Any, first_byte_s: float | None = None) -> int:
-        """Ask, and put the answer into a buffer; returns its length. An answer that is longer is a ProtocolError."""
+        """Send a request, read the response into `view` and return its length. Raises ProtocolError if too long."""
         with _Watch(self):
             self._send(wire.VERBS[name], args, None, ())
             length = self._last(name, first_byte_s, max_body=len(view)).length
@@ -74,7 +74,7 @@ class Connection:
             return length
 
     def stream(self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = ()) -> Answer:
-        """Ask; the request is sent before this returns, its answer is read by iterating."""
+        """Send a request immediately, and return an iterator over its streaming response."""
         with _Watch(self):
             self._send(wire.VERBS[name], args, body, fds)
         self.is_answering = True
@@ -83,15 +83,15 @@ class Connection:
     def send_record(
         self, name: str, *args: Any, body: Buffer | None = None, fds: tuple[int, ...] = (), hear: Hear = hear_nothing
     ) -> None:
-        """Send a record inside a streaming request; `hear` is that of `Stream.send`.
+        """Send one record of a streaming request. `hear` is passed to `Stream.send`.
 
-        When this fails the other end may have refused before it hung up: see `Answer.last_words`.
+        If this fails, the peer may have sent an error before closing: see `Answer.last_words`.
         """
         with _Watch(self):
             self._send(wire.RECORDS[name], args, body, fds, hear)
 
     def send_records(self, lines: bytes, hear: Hear = hear_nothing) -> None:
-        """Send whole records that `wire.format_record` made; see `send_record`."""
+        """Send complete records from `wire.format_record`. See `send_record`."""
         with _Watch(self):
             self._stream.send(lines, hear=hear)
 
@@ -114,22 +114,22 @@ class Connection:
         return reply
 
     def close(self) -> None:
-        """Close it; nothing may follow."""
+        """Close the connection for good."""
         self.is_broken = True
         self._stream.close()
 
     def cut(self) -> None:
-        """Have whoever waits for it in another thread meet its end."""
+        """Shut the connection down, waking any other thread that is blocked on it."""
         self._stream.cut()
 
     def drop(self) -> None:
-        """Have no more of it here; it goes on for another process that has it."""
+        """Close only this process's descriptor, leaving the connection open for another process that shares it."""
         self.is_broken = True
         self._stream.drop()
 
 
 class Answer(Iterator[bytes]):
-    """The parts of a streaming answer; afterwards `result` is the body of the last line."""
+    """Iterates over the parts of a streaming response. Afterwards `result` holds the body of the final line."""
 
     def __init__(self, connection: Connection, stream: Stream, verb: wire.Verb) -> None:
         self._connection = connection
@@ -153,7 +153,7 @@ class Answer(Iterator[bytes]):
             self._error = error
             self._connection.is_answering = False
             _mark(self._connection, error)
-            # A request that was refused while it streamed in is out of step, whatever the reason.
+            # Any error during a streaming request leaves the connection out of sync.
             self._connection.is_broken |= self._verb.streams_in
             raise
         self._has_begun = True
@@ -165,9 +165,9 @@ class Answer(Iterator[bytes]):
         return body
 
     def last_words(self) -> errors.P2pfsError | None:
-        """After a record could not be sent: why the other end refused before it hung up, if it said so.
+        """After a failed `send_record`, return the error that the peer sent before closing, if any.
 
-        The connection stays broken. Parts that came before the refusal are dropped.
+        The connection stays broken. Parts that precede the error are discarded.
         """
         with contextlib.suppress(errors.P2pfsError):
             while line := self._stream.read_line(self._stream.limits.linger_s):
@@ -180,7 +180,7 @@ class Answer(Iterator[bytes]):
 
 
 class _Watch:
-    """Marks the connection as broken when anything but an ordinary refusal passes through."""
+    """Marks the connection as broken on any exception other than a non-fatal error response."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
@@ -195,7 +195,7 @@ class _Watch:
 
 
 def _mark(connection: Connection, error: BaseException) -> None:
-    # A refusal that is not fatal leaves the connection in step.
+    # A non-fatal error leaves the connection in sync.
     if not isinstance(error, errors.P2pfsError) or error.is_fatal:
         connection.is_broken = True
 
@@ -212,7 +212,7 @@ def _read_reply(stream: Stream, first_byte_s: float, max_body: int = wire.MAX_BL
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """`host:port` or `[v6]:port`. Raises UsageError."""
+    """Split `host:port` or `[v6]:port`. Raises UsageError."""
     host, colon, port = address.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
@@ -228,16 +228,18 @@ def connect(
     limits: Limits | None = None, name: str | None = None, refusal: Refusal | None = None,
     handshake_s: float | None = None,
 ) -> Connection:
-    """Connect to HOST:PORT by TLS or, without a `context`, to the unix socket of that path.
+    """Connect to HOST:PORT over TLS or, without a `context`, to the Unix socket at that path.
 
-    With `expect_id`, who is there must be that node; `refusal` may refuse whoever is there; `name` is what it is called
-    in TLS. HELLO is the caller's to say. `handshake_s` is for TLS alone, where that may take longer than to get there.
-    Raises UsageError, Unreachable (TurnedAway: a later try may succeed), DeadlinePassed, IdentityRefused, and NotFound
-    for a name that it does not have.
+    With `expect_id`, the peer must be that node. `refusal` can reject any peer. `name` is the TLS server name (SNI).
+    `handshake_s` is a separate timeout for the TLS handshake, which may take longer than connecting. The caller must
+    send HELLO itself.
+
+    Raises UsageError, Unreachable (TurnedAway if a retry may succeed), DeadlinePassed, IdentityRefused, and NotFound if
+    the server does not know `name`.
     """
     if context is None:
         return Connection(Stream(_connect_unix(address, deadline_s), address, limits))
-    from p2pfs.net import tls  # here, so that a client of the control socket does not load ssl
+    from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
 
     secure = tls.connect(_connect_tcp(address, deadline_s), context, address, handshake_s or deadline_s, name)
     try:
@@ -249,7 +251,7 @@ def connect(
 
 
 def _check(secure: ssl.SSLSocket, address: str, expect_id: str | None, refusal: Refusal | None) -> None:
-    """Raises IdentityRefused."""
+    """Raise IdentityRefused if the peer is not the expected node or `refusal` rejects it."""
     if expect_id is None and refusal is None:
         return
     from p2pfs.net import tls
@@ -266,17 +268,17 @@ def _connect_tcp(address: str, deadline_s: float) -> socket.socket:
         return dns.connect(*split_address(address), deadline_s)
     except TimeoutError:
         raise errors.Unreachable(f"{address} does not answer within {deadline_s:g} s") from None
-    except (OSError, UnicodeError) as error:  # UnicodeError: a host name that DNS cannot have
+    except (OSError, UnicodeError) as error:  # UnicodeError means an invalid host name
         raise errors.Unreachable(f"{address} cannot be reached: {getattr(error, 'strerror', None) or error}") from error
 
 
 def _connect_unix(path: str, deadline_s: float) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, wire.MAX_PART)  # or both ends wake up five times a part
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, wire.MAX_PART)  # or both ends wake five times per part
         sock.settimeout(deadline_s)
         sock.connect(path)
-    except (BlockingIOError, TimeoutError):  # the first one comes at once, whatever the timeout (unix(7))
+    except (BlockingIOError, TimeoutError):  # BlockingIOError comes at once, despite the timeout (unix(7))
         sock.close()
         raise errors.TurnedAway(f"{path}: too many others wait to be let in") from None
     except OSError as error:

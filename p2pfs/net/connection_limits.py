@@ -1,10 +1,12 @@
-"""Who may come in, by numbers alone: how many connections, from where, how fast. Whom to trust is TLS's to say.
+"""Limits the number and rate of incoming connections, in total and per address. Authentication is left to TLS.
 
-A *stranger* is a connection that is not authenticated yet; one that is has a *seat*. Strangers never wait for each
-other: when there are too many, the one goes that has had the most time, so that slow ones cannot keep others out: an
-honest handshake takes some round trips, an attacker's as long as it may. Nobody's seat is taken: who finds none is told
-so. All limits grow with the members that this node knows, and those are seated for their probes whatever others do: a
-member that cannot be probed would be taken for dead. docs/LIMITS.md lists the numbers.
+Unauthenticated connections ("strangers" in the code) never queue. When there are too many, the oldest is closed, so
+that slow clients cannot lock others out: a legitimate handshake takes a few round trips, while an attacker's takes as
+long as it is allowed to.
+
+An authenticated connection holds a slot ("seat") and is never evicted. A client that finds no free slot gets an error.
+The limits grow with the number of known members, and members always get slots for their probes, because a member that
+cannot be probed would be declared dead. docs/LIMITS.md lists the numbers.
 """
 
 from __future__ import annotations
@@ -28,36 +30,39 @@ log = logging.getLogger(__name__)
 S = TypeVar("S", bound=socket.socket)
 
 STRANGERS = 256
-"""Connections that are not authenticated yet."""
+"""The limit on unauthenticated connections."""
 STRANGERS_PER_HOST = 64
-"""Of them, those from one address: as many friends behind one router may begin at the same moment."""
+"""The limit on unauthenticated connections per address. This many peers behind one NAT can connect at once."""
 HANDSHAKES_PER_S = 20.0
-"""New connections from one address a second; more are closed at once. A handshake costs some 3 ms of CPU."""
+"""New connections per second from one address. Any more are closed at once. A handshake costs about 3 ms of CPU."""
 HANDSHAKES_AT_ONCE = 250
-"""New connections from one address that may come at once after a rest. A node opens 7 to each other one, so 35 nodes
-behind one address may start together."""
+"""The burst of new connections allowed from one address. A node opens 7 to each peer, so 35 nodes behind one address
+can start together.
+"""
 CONNECTIONS_PER_MEMBER = 36
-"""Of one member, or of all clients at one address; a member that is well has 7, one that is far away up to 15."""
+"""The limit per member, or for all clients at one address. A healthy member uses 7, and a distant one up to 15."""
 SEATS_A_MEMBER = 15
-"""For each known member there are so many seats, at its address too, where that is more than is configured; and as many
-more of its connections may begin at once."""
+"""Slots per known member, in total and at its address, where that exceeds the configured limit. Each member also raises
+its address's connection burst by this much.
+"""
 SEATS_FOR_PROBES = 3
-"""Connections of a known member that are seated even if there is no seat left."""
+"""A known member gets this many connections even when no slot is free."""
 SHARE_OF_ADDRESS = 2
-"""One address has at most one part in so many of `[node] max_connections`."""
+"""One address may use at most 1/SHARE_OF_ADDRESS of `[node] max_connections`."""
 HOSTS = 4096
-"""Addresses that are remembered at once."""
+"""The number of addresses that are tracked at once."""
 MESSAGES_PER_S = 512 * 1024
-"""Bytes of messages a second that one member may have worked at: some percent of a core. What comes faster waits in its
-connection. Blocks do not count: a byte of JSON costs about a hundred times as much."""
+"""Message bytes per second that are processed for one member, which costs a few percent of a core. Faster messages wait
+in their connection. Blocks do not count, since a byte of JSON costs about a hundred times as much.
+"""
 MESSAGES_AT_ONCE = 2 * 1024 * 1024
-"""Bytes of messages that go at once after a rest."""
+"""The burst allowance for messages, in bytes."""
 REQUEST_BYTES = 4096
-"""What a request counts for, beside its body."""
+"""The fixed cost of a request in bytes, in addition to its body."""
 LOG_S = 10.0
-"""Between two log lines about one address."""
+"""The shortest interval between log lines about one address."""
 V6_NETWORK = 64
-"""Bits of an IPv6 address that somebody is given as a whole: strangers from below them are from one address."""
+"""The IPv6 prefix length that one subscriber is assigned. All addresses within it count as one."""
 
 
 class UnauthenticatedClient:
@@ -69,41 +74,41 @@ class UnauthenticatedClient:
         self._is_over = False
 
     def put_in(self, change: Callable[[socket.socket], S]) -> S:
-        """Have what TLS makes of the plain socket in its place."""
+        """Replace the plain socket with the TLS socket that `change` wraps around it."""
         self.sock = changed = change(self.sock)
-        if self._is_over:  # it came in the middle, when there was no socket to end
+        if self._is_over:  # `end` was called during the swap, when there was no socket to shut down
             self.end()
         return changed
 
     def end(self) -> None:
-        """Wake whoever waits for it: the connection is over."""
+        """Shut the connection down, waking any task that is blocked on it."""
         self._is_over = True
         with contextlib.suppress(OSError):
-            # That of the plain socket: see Stream.
+            # Use the plain socket's method: see `Stream._shut`.
             socket.socket.shutdown(self.sock, socket.SHUT_RDWR)
 
 
 class _Host:
-    """What is known of an address: how many connections it began lately, and what was refused since the last line."""
+    """Per-address state: its recent connections, and the rejections since the last log line."""
 
     __slots__ = ("begun", "logged_at", "refused", "seen_at")
 
     def __init__(self, now: float) -> None:
         self.begun = 0.0
-        """Less those for which time has made room again."""
+        """Recent connections, as a leaky bucket."""
         self.seen_at = now
         self.refused = 0
         self.logged_at = -LOG_S
 
 
 class ConnectionLimiter:
-    """Counts connections. Safe for threads and greenlets: its lock is held for a moment and over no wait."""
+    """Enforces the connection limits. Safe for threads and greenlets, since its lock is never held across a wait."""
 
     def __init__(self, max_seats: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._max_seats = max_seats
         self._clock = clock
         self._guard = threading.Lock()
-        self._strangers: dict[UnauthenticatedClient, None] = {}  # the one that came first stands first
+        self._strangers: dict[UnauthenticatedClient, None] = {}  # oldest first
         self._hosts: collections.OrderedDict[str, _Host] = collections.OrderedDict()
         self._seats: collections.Counter[str] = collections.Counter()
         self._paces: collections.OrderedDict[str, RateLimit] = collections.OrderedDict()
@@ -111,7 +116,7 @@ class ConnectionLimiter:
         self._members_at: collections.Counter[str] = collections.Counter()
 
     def know(self, members: Mapping[str, Iterable[str]]) -> None:
-        """These are the members now: by id, their addresses."""
+        """Set the current members, as a mapping from id to addresses."""
         at = collections.Counter(
             host for addresses in members.values()
             for host in {host_of(address.rpartition(":")[0].strip("[]")) for address in addresses}
@@ -119,10 +124,10 @@ class ConnectionLimiter:
         with self._guard:
             self._members, self._members_at = frozenset(members), at
 
-    # --- strangers -----------------------------------------------------------------------------------
+    # --- unauthenticated connections -----------------------------------------------------------------
 
     def admit(self, sock: socket.socket, address: str) -> UnauthenticatedClient | None:
-        """One more connection from an IP address; None when it comes too fast after others, and is to be closed."""
+        """Register a new connection from an IP address. None means it exceeds the rate and must be closed."""
         stranger = UnauthenticatedClient(sock, host_of(address))
         with self._guard:
             is_too_fast = not self._may_begin(stranger.host)
@@ -158,22 +163,22 @@ class ConnectionLimiter:
         return known
 
     def _too_many(self, host: str) -> UnauthenticatedClient | None:
-        """Who has to go for one more from that address."""
+        """Return the connection to evict for a new one from this address, if any."""
         of_host = [stranger for stranger in self._strangers if stranger.host == host]
         if len(of_host) >= STRANGERS_PER_HOST + self._members_at[host]:
             return of_host[0]
         return next(iter(self._strangers)) if len(self._strangers) >= STRANGERS + len(self._members) else None
 
     def forget(self, stranger: UnauthenticatedClient) -> None:
-        """It was authenticated, or refused."""
+        """Stop tracking a connection that has been authenticated or rejected."""
         with self._guard:
             self._strangers.pop(stranger, None)
 
-    # --- seats ---------------------------------------------------------------------------------------
+    # --- slots ---------------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def seat(self, party: Party) -> Iterator[None]:
-        """Room for an authenticated connection while it is served. Raises Busy when there is none."""
+        """Hold a slot while an authenticated connection is served. Raises Busy if none is free."""
         host = party.address.rpartition(":")[0]
         with self._guard:
             seats = max(self._max_seats, SEATS_A_MEMBER * len(self._members))
@@ -201,7 +206,7 @@ class ConnectionLimiter:
                         del self._seats[room.whose]
 
     def charge(self, party: Party, kind: str, size: float) -> float:
-        """One more message of that many bytes; how many seconds it has to wait. Each kind is paced for itself."""
+        """Charge a message of `size` bytes and return the seconds it must wait. Each kind has its own rate limit."""
         whose, now = f"{kind} of {who(party)}", self._clock()
         with self._guard:
             pace = self._paces.get(whose)
@@ -212,10 +217,10 @@ class ConnectionLimiter:
             self._paces.move_to_end(whose)
             return pace.reserve(now, int(size))
 
-    # --- telling -------------------------------------------------------------------------------------
+    # --- reporting -----------------------------------------------------------------------------------
 
     def refuse(self, kind: str, address: str, why: str) -> None:
-        """Count a connection that was closed, and log it: the first one of an address, then a line each LOG_S."""
+        """Count a rejected connection. Log the first from each address, then at most one line per LOG_S."""
         metrics.CONNECTIONS_REFUSED.labels(kind).inc()
         with self._guard:
             known, now = self._host(host_of(address)), self._clock()
@@ -228,7 +233,7 @@ class ConnectionLimiter:
 
 
 class _Room(NamedTuple):
-    """How many seats somebody may have."""
+    """A slot limit and the party that it applies to."""
 
     kind: str
     whose: str
@@ -236,16 +241,16 @@ class _Room(NamedTuple):
 
 
 def who(party: Party) -> str:
-    """Whose work it is: a member's wherever it is, or that of all clients from what counts as one address."""
+    """Return the key for a party's resource limits: one per member, or one for all clients at an address."""
     if party.kind == "member":
         return f"member {party.id}"
     return f"a client in {host_of(party.address.rpartition(':')[0].strip('[]'))}"
 
 
 def _names(party: Party, host: str) -> list[str]:
-    """Whose seats these are: a member's; or of all clients at an address, and of one with all addresses of its network.
+    """Return the keys for a party's slot limits: the member, or the client's address and its id within its network.
 
-    Not of all clients in that network: it may be a large office.
+    There is no limit for all clients of a network together, since it may be a large office.
     """
     if party.kind == "member":
         return [who(party)]
@@ -253,7 +258,7 @@ def _names(party: Party, host: str) -> list[str]:
 
 
 def host_of(address: str) -> str:
-    """What counts as one address: an IPv4 address, or the network that an IPv6 address is in."""
+    """Return the unit for per-address limits: an IPv4 address, or the network of an IPv6 address."""
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:

@@ -1,4 +1,4 @@
-"""One request after the other on a connection: read, checked, given to its verb's handler, refused with a reason."""
+"""Reads each request from a connection, authorizes it, calls its verb's handler and sends any error response."""
 
 from __future__ import annotations
 
@@ -18,27 +18,28 @@ from p2pfs.net.stream import Limits, Stream
 log = logging.getLogger(__name__)
 
 MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
-"""What a byte of a message counts for (`connection_limits.MESSAGES_PER_S`), by what it costs; of another control verb 1,
-of any other verb nothing."""
+"""The relative cost of a message byte, charged against `connection_limits.MESSAGES_PER_S`. Other control verbs have
+weight 1, and all remaining verbs 0.
+"""
 ANSWER_WEIGHT = 1 / 4
-"""The same, for the answer to a message."""
+"""The weight of a response byte."""
 PROBES = ("HELLO", "PING", "PINGREQ", "MEMBERS")
-"""Messages that do not wait behind others: who answers a probe late is taken for dead."""
+"""These messages have their own rate limit, because a member that answers a probe late is declared dead."""
 
 Handler = Callable[[Session, Line], None]
 
 
 class Dispatcher:
-    """Answers the requests of all connections."""
+    """Dispatches the requests of all connections."""
 
     def __init__(self, handlers: Mapping[str, Handler], limiter: ConnectionLimiter, limits: Limits) -> None:
-        """`handlers`: by verb."""
+        """`handlers` maps verb names to handlers."""
         self._handlers = handlers
         self._limiter = limiter
         self._limits = limits
 
     def serve_one(self, session: Session, stream: Stream) -> bool:
-        """Answer one request; False when the connection is over: ended by the client, or out of step."""
+        """Serve one request. Return False if the client closed the connection or it is out of sync."""
         verb, outcome = "?", "OK"
         session.begin()
         began = 0.0
@@ -71,12 +72,12 @@ class Dispatcher:
                 session.traffic.observe(time.monotonic() - began)
 
     def _refuse(self, session: Session, stream: Stream, error: errors.P2pfsError, verb: str) -> bool:
-        """Send an ERR line; False when the connection cannot go on after it."""
+        """Send an ERR line. Return False if the connection cannot continue afterwards."""
         log.debug("%s from %s: %s: %s", verb, stream.peer_name, error.token, error)
         if session.has_replied or stream.is_gone:
             return False
         if isinstance(error, errors.DeadlinePassed) and not session.is_busy:
-            return False  # an idle connection, or half a line
+            return False  # an idle connection, or an incomplete line
         stream.send(wire.format_error(error))
         if error.is_fatal or wire.VERBS[verb].streams_in:
             stream.linger()
@@ -85,7 +86,7 @@ class Dispatcher:
         return True
 
     def _handle(self, session: Session, line: Line) -> None:
-        """Have the request answered; a message that comes too fast after others of the same member waits before."""
+        """Call the request's handler, after a delay if the member has exceeded its message rate."""
         party, name = session.party, line.verb.name
         weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if party.kind == "member" else 0.0
         kind, size = "probes" if name in PROBES else "messages", connection_limits.REQUEST_BYTES + weight * line.length
@@ -97,7 +98,7 @@ class Dispatcher:
 
 
 def _check_caller(session: Session, line: Line) -> None:
-    # TLS looked at the time once; a connection may be kept busy for as long as somebody likes.
+    # TLS checked the expiry only during the handshake, and a busy connection can stay open indefinitely.
     if time.time() > session.party.ends:
         raise errors.IdentityRefused("the certificate has expired since the connection began")
     refusal = rights.refusal(line.verb.needs, session.party.rights)

@@ -1,8 +1,8 @@
-"""TCP connections to host names, which the system's resolver looks up. It blocks for as long as it likes.
+"""Resolves host names with a timeout, which the system resolver does not offer, and opens TCP connections to them.
 
-So each name has a native thread of its own while it is looked up, and nobody waits for another one's name; who waits
-does so by `poll`, as plain threads and greenlets can, and no longer than he wants to. `socket.getaddrinfo` promises
-neither: gevent gives it ten threads for all, also for what is an address already.
+Each name is looked up in its own native thread, so a slow name delays no other. Callers wait with `poll`, which works
+for both threads and greenlets, up to their own deadline. `socket.getaddrinfo` guarantees neither: gevent runs all
+lookups in a pool of ten threads, even for numeric addresses.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ import weakref
 from typing import Any, ClassVar, NamedTuple
 
 MOST = 256
-"""Names that are looked up at once."""
+"""The limit on concurrent lookups."""
 
 
 class Address(NamedTuple):
-    """Where to connect to."""
+    """A resolved socket address."""
 
     family: int
     where: Any
-    """As `socket.connect` takes it."""
+    """The address in the form that `socket.connect` takes."""
 
 
 def connect(host: str, port: int, deadline_s: float) -> socket.socket:
-    """A connection to the first of its addresses that takes one. Raises OSError, UnicodeError (DNS has no such names).
+    """Connect to the first of a host's addresses that accepts. Raises OSError, or UnicodeError for an invalid name.
 
-    Of the time that is left each address gets its share.
+    The remaining time is divided evenly among the remaining addresses.
     """
     end = time.monotonic() + deadline_s
     found = resolve(host, deadline_s)
@@ -50,7 +50,7 @@ def connect(host: str, port: int, deadline_s: float) -> socket.socket:
 
 
 def resolve(host: str, deadline_s: float) -> list[Address]:
-    """The addresses of a host, one at least, in the order in which to try them. Raises as `connect`."""
+    """Return a host's addresses, at least one, in the order to try them. Raises the same errors as `connect`."""
     try:
         return _ask(host, socket.AI_NUMERICHOST)
     except socket.gaierror:
@@ -58,13 +58,13 @@ def resolve(host: str, deadline_s: float) -> list[Address]:
 
 
 def _ask(host: str, flags: int = 0) -> list[Address]:
-    # That of the C module: the other one is gevent's in a node, and useless in a native thread.
+    # Call the C module directly: in a node, gevent patches the `socket` version, which is unusable in a native thread.
     found = _socket.getaddrinfo(host, None, 0, socket.SOCK_STREAM, 0, flags)
     return [Address(family, where) for family, _, _, _, where in found]
 
 
 class _LookUp:
-    """One question to the resolver, for all who want to know."""
+    """One resolver query, shared by all callers that need the same name."""
 
     _guard: ClassVar[threading.Lock]
     _running: ClassVar[dict[str, _LookUp]]
@@ -73,18 +73,18 @@ class _LookUp:
         self._host = host
         self._answer: list[Address] | Exception = []
         self._over, self._end = os.pipe()
-        """The second is closed when the answer is there: that wakes everybody who polls the first."""
+        """A pipe. Closing the write end on completion wakes all callers that poll the read end."""
         weakref.finalize(self, os.close, self._over)
 
     @classmethod
     def begin(cls) -> None:
-        """Know of none: at the start, and after a fork, which takes no threads along."""
+        """Reset the running lookups, at import and after a fork, which does not copy threads."""
         cls._guard = threading.Lock()
         cls._running = {}
 
     @classmethod
     def of(cls, host: str) -> _LookUp:
-        """The one that is on its way, or a new one. Raises OSError when there are too many."""
+        """Return the running lookup for a host, or start one. Raises OSError if too many are running."""
         with cls._guard:
             found = cls._running.get(host)
             if found is None:
@@ -106,20 +106,20 @@ class _LookUp:
         try:
             self._answer = _ask(self._host)
         except Exception as error:  # noqa: BLE001  # raised again by `wait`
-            self._answer = error.with_traceback(None)  # it would keep this frame, and so the descriptor
+            self._answer = error.with_traceback(None)  # the traceback would keep this frame, and the pipe, alive
         finally:
             with self._guard:
                 del self._running[self._host]
             os.close(self._end)
 
     def wait(self, deadline_s: float) -> list[Address]:
-        """Its answer. Raises TimeoutError, and what the resolver raised."""
+        """Wait for the result. Raises TimeoutError, or the resolver's error."""
         poll = select.poll()
         poll.register(self._over, select.POLLIN)
         if not poll.poll(1000 * deadline_s):
             raise TimeoutError
         if isinstance(self._answer, Exception):
-            raise copy.copy(self._answer)  # each who waits has a traceback of his own
+            raise copy.copy(self._answer)  # each waiter gets its own traceback
         return self._answer
 
 

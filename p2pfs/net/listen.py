@@ -1,4 +1,4 @@
-"""Sockets that listen: a TCP address, a control socket with its file mode."""
+"""Creates listening sockets: TCP listeners, and the Unix control socket with its file mode."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from p2pfs.net.connection import split_address
 log = logging.getLogger(__name__)
 
 BACKLOG = 1024
-"""Connections that wait in the kernel to be accepted: some moments of a flood."""
+"""The length of the kernel's accept queue, enough to absorb a brief flood."""
 
 
 def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.socket, str]:
-    """Bind HOST:PORT; the socket, and the address with the port that it got. `option` says so, for messages.
+    """Bind HOST:PORT, and return the socket and the address with its actual port. Errors refer to `option`.
 
-    Raises Unready for an address that this machine does not have, or a name that nobody answers for: after a power cut
-    that may be a matter of minutes. Raises UsageError, Refused.
+    Raises Unready if this machine does not have the address or the name does not resolve, which can last for some
+    minutes after a power cut. Raises UsageError, Refused.
     """
     host, port = split_address(address)
     try:
@@ -60,12 +60,12 @@ def _cannot_listen(address: str, option: str, error: OSError | UnicodeError) -> 
 
 
 def listen_unix(path: str, mode: int) -> socket.socket:
-    """Bind a control socket with a file mode. The file of a node that is gone is replaced. Raises Refused."""
+    """Bind a control socket with a file mode, replacing a stale socket file. Raises Refused."""
     listener = socket.socket(socket.AF_UNIX)
     try:
         _remove_stale(path)
-        # Linux gives the file the mode that the socket had before: at no moment may anybody connect whom `mode` does
-        # not let. (The umask would do it too, but it is one for all threads.) It may only narrow; chmod then widens.
+        # Linux creates the file with the socket's mode, so no unauthorized user can connect at any moment. A umask
+        # would also work, but it is shared by all threads. This step can only restrict; chmod then widens the mode.
         os.fchmod(listener.fileno(), 0o600)
         listener.bind(path)
         os.chmod(path, mode)
@@ -79,13 +79,13 @@ def listen_unix(path: str, mode: int) -> socket.socket:
 
 
 def peer_uid(sock: socket.socket) -> int:
-    """The user who connected to a unix socket, as the kernel says (SO_PEERCRED, unix(7))."""
+    """Return the uid of a Unix socket's peer, as reported by the kernel (SO_PEERCRED, unix(7))."""
     _, uid, _ = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("iII")))
     return int(uid)
 
 
 def _remove_stale(path: str) -> None:
-    """Remove the socket file of a node that is gone; leave one that somebody listens on. Raises OSError."""
+    """Remove a socket file unless a process still listens on it. Raises OSError."""
     try:
         if not stat.S_ISSOCK(os.lstat(path).st_mode):
             raise FileExistsError(errno.EEXIST, "there is a file that is no socket; move it away")
@@ -99,5 +99,5 @@ def _remove_stale(path: str) -> None:
             os.unlink(path)
             return
         except TimeoutError:
-            pass  # its queue is full: somebody is there
+            pass  # the backlog is full, so a process is listening
     raise FileExistsError(errno.EADDRINUSE, "another node listens there; stop it")

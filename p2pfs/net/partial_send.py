@@ -1,4 +1,4 @@
-"""Bytes for somebody who may be slow: he gets what he takes at once, and is left alone with it."""
+"""Sends as much data as a peer accepts promptly, so that a slow reader does not hold up the sender."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import socket
 import time
 
 SLOW_S = 0.25
-"""Who takes nothing for so long is slow."""
+"""A peer that accepts nothing for this long is slow."""
 PIECE_S = 1.0
-"""And so is who needs longer for a piece, a MiB at most."""
+"""A peer is also slow if it takes longer than this for one piece, which is at most 1 MiB."""
 
 
 def offer(
     sock: socket.socket, data: bytes | bytearray | memoryview, pause_s: float = SLOW_S, total_s: float = PIECE_S,
     flags: int = 0,
 ) -> int:
-    """As much as the other end takes without a longer pause, and in that time; how much that was. Raises OSError."""
+    """Send until the peer stalls for `pause_s` or `total_s` has passed. Return the bytes sent. Raises OSError."""
     view, sent, end = memoryview(data), 0, time.monotonic() + total_s
     sock.settimeout(pause_s)
     while sent < len(view) and time.monotonic() < end:

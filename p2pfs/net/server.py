@@ -1,8 +1,8 @@
-"""The answering side: listeners, and one task for each connection; what is asked there goes to `net/dispatch.py`.
+"""The server side: accepts connections and runs one task for each, which passes its requests to `net/dispatch.py`.
 
-How tasks are spawned is injected: greenlets in the daemon, threads in tests. Who may connect how often is
-`net/connection_limits.py`. At the control socket the accept loop takes a slot before it accepts, so that who is too many waits
-in the kernel's queue.
+The caller injects how tasks are spawned: greenlets in the daemon, threads in tests. `net/connection_limits.py` limits
+TCP connections. On the control socket, the accept loop acquires a slot before accepting, so excess clients wait in the
+kernel's queue.
 """
 
 from __future__ import annotations
@@ -33,23 +33,24 @@ __all__ = ["Server", "Session"]
 log = logging.getLogger(__name__)
 
 CONTROL_SLOTS = 128
-"""Connections to the control socket; counted apart, so that an operator gets in when the node is full of peers."""
+"""The limit on control socket connections. It is separate, so that an operator can connect when peers fill the node."""
 ACCEPT_PAUSE_S = 0.1
 MAX_ACCEPT_PAUSE_S = 5.0
 REFUSING_S = 0.002
-"""How long connections are refused without a pause; then for twice as long nothing is: a flood costs a third of a
-core at most, and what is refused slower fills the queue in which friends wait, too."""
+"""After spending this long on rejecting connections, the accept loop sleeps for twice as long. A flood thus costs at
+most a third of a core. Rejecting more slowly would fill the accept queue, where legitimate peers wait too.
+"""
 DRAIN_STEP_S = 0.05
 
 
 class Slots(Protocol):
-    """A semaphore: how many may be in something at once; the next one waits."""
+    """A semaphore that suits the server's kind of task."""
 
     def acquire(self) -> Any:
-        """Take a slot."""
+        """Take a slot, waiting until one is free."""
 
     def release(self) -> Any:
-        """Give it back."""
+        """Return a slot."""
 
 
 Spawn = Callable[..., Any]
@@ -57,25 +58,25 @@ Context = Callable[[], ssl.SSLContext]
 
 
 class _Door(NamedTuple):
-    """One way in."""
+    """A listening socket and its configuration."""
 
     listener: socket.socket
     context: Context | None
-    """None: the control socket."""
+    """None for the control socket."""
     path: str = ""
 
 
 class Server:
-    """Listeners and the connections that they brought."""
+    """Owns the listeners and the connections accepted from them."""
 
     def __init__(
         self, spawn: Spawn, semaphore: Callable[[int], Slots], limits: Limits | None = None, max_connections: int = 512,
         refusal: Refusal = lambda party: None, supervise: Spawn | None = None,
     ) -> None:
-        """`spawn(name, fn, *args)` starts a task; `semaphore(count)` makes one that fits such tasks.
-        `supervise` is like `spawn`, and restarts a task that fails: it runs those that accept.
+        """`spawn(name, fn, *args)` starts a task, and `semaphore(count)` creates a semaphore for such tasks.
 
-        `refusal` is asked before each request: who was let in once need not be welcome for ever. See `retire`.
+        `supervise` is like `spawn` but restarts a task that fails. It runs the accept loops. `refusal` is called before
+        each request, because access can be withdrawn from an open connection. See `retire`.
         """
         self._spawn = spawn
         self._supervise = supervise or spawn
@@ -87,7 +88,7 @@ class Server:
         self._doors: list[_Door] = []
         self._sessions: dict[Session, Stream] = {}
         self.handlers: dict[str, Handler] = {}
-        """By verb."""
+        """The handlers, by verb."""
         self._dispatcher = Dispatcher(self.handlers, self._limiter, self._limits)
         self._is_draining = False
         self._control_role: Callable[[], str] = lambda: "read"
@@ -95,25 +96,25 @@ class Server:
     # --- listening -----------------------------------------------------------------------------------
 
     def listen_tcp(self, address: str, context: Context) -> str:
-        """Bind HOST:PORT; returns the address with the port that it got. Raises UsageError, Refused with what to do.
+        """Bind HOST:PORT and return the address with its actual port. Raises UsageError, Refused, Unready.
 
-        `context` is asked for each connection, so that a renewed certificate counts at once.
+        `context` is called for each connection, so that a renewed certificate takes effect immediately.
         """
         listener, bound = listen.listen_tcp(address)
         self._doors.append(_Door(listener, context))
         return bound
 
     def listen_unix(self, path: str, mode: int, role: Callable[[], str] = lambda: "admin") -> None:
-        """Bind the control socket with a file mode. A stale file of a dead node is replaced. Raises Refused.
+        """Bind the control socket with a file mode, replacing a stale socket file. Raises Refused.
 
-        `role` is asked for the role of each user whom the mode lets in, but for our own and root: they have all rights.
+        `role` returns the role of the users that the mode admits. Root and the node's own user have all rights.
         """
         self._control_role = role
         listener = listen.listen_unix(path, mode)
         self._doors.append(_Door(listener, None, path))
 
     def start(self, handlers: dict[str, Handler]) -> None:
-        """Begin to accept."""
+        """Register the handlers and start accepting connections."""
         self.handlers.update(handlers)
         for door in self._doors:
             if door.context is None:
@@ -142,7 +143,7 @@ class Server:
                 refused_s = 0.0
 
     def _let_in(self, context: Context, sock: socket.socket, address: Any) -> bool:
-        """False when it was closed. Nothing is raised: a node that accepts no more looks alive for long."""
+        """Admit a connection, or close it and return False. Never raises: a node that stops accepting looks alive."""
         try:
             stranger = self._limiter.admit(sock, address[0])
         except Exception:
@@ -156,7 +157,7 @@ class Server:
         return True
 
     def _accept(self, door: _Door) -> tuple[socket.socket, Any] | None:
-        """The next connection; None when no more are wanted."""
+        """Accept the next connection, or return None when draining."""
         pause_s = ACCEPT_PAUSE_S
         while True:
             try:
@@ -164,7 +165,7 @@ class Server:
             except OSError as error:
                 if self._is_draining:
                     return None
-                # Out of descriptors or memory: that passes; a loop that spins would not help it to.
+                # Running out of descriptors or memory is temporary, so back off instead of spinning.
                 log.warning("cannot accept a connection: %s; trying again in %g s", error, pause_s)
                 time.sleep(pause_s)
                 pause_s = min(2 * pause_s, MAX_ACCEPT_PAUSE_S)
@@ -186,7 +187,7 @@ class Server:
             self._control_slots.release()
 
     def _patience(self, party: Party) -> Limits:
-        """A user's reader may pause (`cat | less`); a member that does is not well."""
+        """Return the party's timeouts. A user's reader may pause (`cat | less`); a member that does is unhealthy."""
         return self._limits if party.kind == "member" else self._limits._replace(taking_s=self._limits.idle_s)
 
     def _connection(self, context: Context, stranger: UnauthenticatedClient, address: Any) -> None:
@@ -209,7 +210,9 @@ class Server:
         finally:
             stranger.sock.close()
 
-    def _authenticate(self, context: Context, stranger: UnauthenticatedClient, address: Any) -> tuple[ssl.SSLSocket, Party]:
+    def _authenticate(
+        self, context: Context, stranger: UnauthenticatedClient, address: Any
+    ) -> tuple[ssl.SSLSocket, Party]:
         secure = stranger.put_in(lambda plain: tls.prepare(plain, context()))
         tls.accept(secure, f"{address[0]}:{address[1]}", self._limits.handshake_s)
         return secure, tls.party_of(secure)
@@ -220,14 +223,14 @@ class Server:
             raise errors.IdentityRefused(why)
 
     def _why_not(self, party: Party) -> str | None:
-        """Why somebody who was let in gets no request more."""
+        """Return why a connected party may make no more requests, or None if it may."""
         if party.kind == "local" and party.issuer not in ("", self._control_role()):
             return "users of the control socket have another role now"
         return self._refusal(party)
 
     @staticmethod
     def _turn_away(stream: Stream, error: errors.P2pfsError) -> None:
-        """Say why, and close."""
+        """Send the error and close the connection."""
         with contextlib.suppress(errors.P2pfsError):
             stream.send(wire.format_error(error))
         stream.linger()
@@ -249,19 +252,19 @@ class Server:
             stream.close()
 
     def serve_dialled(self, connection: Connection) -> None:
-        """Answer on a connection that this node made, as on those that others make. Raises IdentityRefused."""
+        """Serve requests on a connection that this node dialled (reverse dial). Raises IdentityRefused."""
         stream, secure = connection.parts
         assert secure is not None, "members speak by TLS"
         party = tls.party_of(secure)
         stream.limits = self._patience(party)
         self._serve(stream, party)
 
-    # --- the end -------------------------------------------------------------------------------------
+    # --- shutdown ------------------------------------------------------------------------------------
 
     def retire(self, at_once: bool = False) -> int:
-        """After `refusal`, or the role of local users, changed: end the connections of those that it does not fit.
+        """End the connections that a change to `refusal` or the local role no longer allows, and return their count.
 
-        How many there are. Idle ones are closed; who is being answered gets his answer before, unless `at_once`.
+        Idle connections are closed now. Busy ones finish their current request first, unless `at_once` is set.
         """
         count = 0
         for session, stream in list(self._sessions.items()):
@@ -273,9 +276,9 @@ class Server:
         return count
 
     def drain(self, grace_s: float) -> None:
-        """Accept nothing more, close idle connections, let the others answer what they were asked, then close.
+        """Stop accepting, close idle connections, give running requests `grace_s` to finish, then close the rest.
 
-        Those that are lent stay until then: the answers may need them.
+        Reverse-dialled connections stay open until the end, because running requests may need them.
         """
         self._stop_accepting()
         end = time.monotonic() + grace_s
@@ -293,7 +296,7 @@ class Server:
         self._is_draining = True
         doors, self._doors = self._doors, []
         for door in doors:
-            # Only this wakes a thread that waits in accept.
+            # Only shutdown wakes a thread that is blocked in accept.
             with contextlib.suppress(OSError):
                 door.listener.shutdown(socket.SHUT_RDWR)
             door.listener.close()
@@ -302,7 +305,7 @@ class Server:
                     os.unlink(door.path)
 
     def close(self) -> None:
-        """Close everything at once."""
+        """Close all listeners and connections immediately."""
         self._stop_accepting()
         for stream in list(self._sessions.values()):
             stream.close()

@@ -1,4 +1,4 @@
-"""What a verb's handler sees of a connection: who asks, the request's body and records, and how to answer."""
+"""A handler's view of a connection: the caller's identity, the request's body and records, and the response."""
 
 from __future__ import annotations
 
@@ -17,73 +17,73 @@ from p2pfs.net.tls import Party
 
 
 class Session:
-    """One connection from somebody: what a handler sees of it."""
+    """The server-side state of one connection and its current request."""
 
     def __init__(self, stream: Stream, party: Party) -> None:
         self._stream = stream
         self.party = party
         self.unread_bytes = 0
-        """Of the request's body."""
+        """The unread length of the request body."""
         self.has_replied = False
         self.is_busy = False
-        """A request is being answered."""
+        """Whether a request is being handled."""
         self.is_lent = False
-        """The other end lends us this connection, see LEND: nobody has to wait for its end to stop."""
+        """The peer reverse-dialled this connection for our use (see LEND), so shutdown need not wait for it."""
         self.sent_bytes = 0
-        """Of the answer, so far."""
+        """The response bytes sent so far."""
         self.title = ""
-        """What the request is about, where its line does not say so."""
+        """A description of the request, if its request line does not give one."""
         self.progress: Callable[[], dict[str, Any]] | None = None
-        """How far it is: `bytes`, and `size` where that is known. None: `sent_bytes` tells."""
+        """Returns the request's progress: `bytes`, and `size` if known. If None, `sent_bytes` is used."""
         self.traffic = metrics.Traffic()
-        """Where this request's bytes are counted."""
+        """The traffic counters for this request."""
 
     @property
     def whose(self) -> str | None:
-        """Whom its share of the node's room counts for; None: who may open the control socket has no limit."""
+        """The key for the caller's share of the node's buffers. None for the control socket, which is unlimited."""
         return None if self.party.kind == "local" else connection_limits.who(self.party)
 
     def begin(self) -> None:
-        """Before the next request; for the server."""
+        """Reset the per-request state. The server calls this before each request."""
         self.unread_bytes = 0
         self.has_replied = self.is_lent = False
         self.sent_bytes = 0
         self.title, self.progress = "", None
-        self.traffic = metrics.Traffic()  # of what is no request nobody needs to know
+        self.traffic = metrics.Traffic()  # discards the counts until a request is parsed
 
     def body(self) -> bytes:
-        """The request's message body."""
+        """Read the request body."""
         length, self.unread_bytes = self.unread_bytes, 0
         self.traffic.received_bytes += length
         return self._stream.read_body(length)
 
     def body_into(self, view: memoryview) -> None:
-        """The request's body into a buffer of just its length."""
+        """Read the request body into a buffer of exactly its length."""
         self.unread_bytes -= len(view)
         self.traffic.received_bytes += len(view)
         self._stream.read_into(view)
 
     def next_record(self) -> Line:
-        """The next record of a streaming request; read its body with `record_into` or `record_body`."""
+        """Read the next record of a streaming request. Read its body with `record_into` or `record_body`."""
         line = self._stream.read_line(self._stream.limits.record_s)
         if not line:
             raise errors.Unreachable(f"{self._stream.peer_name} went away in the middle of a request")
         return wire.parse_record(line)
 
     def record_into(self, view: memoryview) -> None:
-        """Bytes of the last record's body."""
+        """Fill the view from the current record's body."""
         self.traffic.received_bytes += len(view)
         self._stream.read_into(view)
 
     def record_body(self, record: Line) -> bytes:
-        """The last record's whole body."""
+        """Read the current record's whole body."""
         self.traffic.received_bytes += record.length
         return self._stream.read_body(record.length)
 
     def take_descriptor(self, is_wanted: Callable[[int], bool] = stat.S_ISREG, what: str = "a regular file") -> int:
-        """The open file that came with the line; the caller closes it. Raises Refused, ProtocolError.
+        """Return the descriptor that was passed with the line. The caller closes it. Raises Refused, ProtocolError.
 
-        `is_wanted` looks at its mode.
+        `is_wanted` checks the file's mode.
         """
         if Right.LOCAL not in self.party.rights:
             raise errors.ProtocolError("descriptors can only be passed over the control socket")
@@ -101,13 +101,13 @@ class Session:
         self._stream.send(wire.format_part(size), *pieces)
 
     def turn(self) -> Stream:
-        """From now on we ask on this connection, and the other end answers."""
+        """Reverse the roles: return the stream, on which we now send requests and the peer responds."""
         self.is_busy = False
         return self._stream
 
     def reply(self, data: bytes | memoryview = b"") -> None:
-        """Send the last line: the request was done."""
-        # Before the sending: a failure in the middle must not be followed by an ERR line.
+        """Send the final OK line of a successful request."""
+        # Set this before sending, so that a partly sent response is never followed by an ERR line.
         self.has_replied = True
         self.sent_bytes += len(data)
         self.traffic.sent_bytes += len(data)

@@ -1,7 +1,7 @@
-"""One connection as lines and bodies, with a deadline on every wait. Blocking sockets; knows no verbs.
+"""Reads and writes lines and bodies on a blocking socket, with a deadline on every wait. It does not interpret verbs.
 
-Bodies go from the socket straight into the caller's buffer. One reader and one writer may be different greenlets,
-never two of a kind at once; native threads may not share a TLS stream (OpenSSL's object has no lock).
+Bodies are read from the socket directly into the caller's buffer. One greenlet may read while another writes, but two
+may not read or write at once. Native threads must not share a TLS stream, because OpenSSL's object has no lock.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from p2pfs.net.timeouts import Hear, Limits, Taken, Timeouts, hear_nothing, is_o
 __all__ = ["Limits", "Stream"]
 
 READ_BYTES = 64 * 1024
-"""What is asked of the socket when a line is wanted."""
+"""The size of a socket read when looking for a line."""
 COALESCE_BYTES = 64 * 1024
-"""A line and a body that are up to this size together leave in one send."""
+"""A line and its body are sent in one call if they total at most this many bytes."""
 RECORD_BYTES = 16 * 1024
-"""The most that TLS puts into one record."""
+"""The largest payload of a TLS record."""
 LOOK_S = 1.0
-"""How often who waits for the other end to take something looks whether it does."""
+"""How often a blocked sender checks whether the peer is making progress."""
 MAX_DESCRIPTORS = 200
-"""That wait on a connection for their lines; one more ends it."""
+"""The limit on received descriptors that are waiting for their lines. Exceeding it ends the connection."""
 _FD_BYTES = array.array("i").itemsize
 _ANCILLARY_BYTES = socket.CMSG_SPACE(MAX_DESCRIPTORS * _FD_BYTES)
 _SKIP_BYTES = 256 * 1024
@@ -49,29 +49,29 @@ class Stream:
         self._descriptors: collections.deque[int] = collections.deque()
         self._takes_descriptors = takes_descriptors
         self._is_ready_tls = hasattr(sock, "_sslobj") and not isinstance(sock, _socket.socket)
-        """A socket of gevent's by TLS: what it wraps never waits. That of the standard library does."""
+        """True for gevent's TLS socket, whose underlying object never blocks. The standard library's does."""
         self.limits = limits or Limits()
         self.peer_name = peer_name
-        """For messages: who is at the other end."""
+        """A description of the peer, for error messages."""
         self.is_gone = False
-        """The other end is: nothing that is sent can arrive."""
+        """The peer has disconnected, so nothing that is sent can arrive."""
         if sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 
     def fileno(self) -> int:
-        """For `poll`; -1 when closed."""
+        """Return the descriptor for `poll`, or -1 if the stream is closed."""
         return self._sock.fileno()
 
     def can_read(self) -> bool:
-        """Is there anything that came and was not read, or the end?"""
+        """Return whether unread data or end of file is waiting."""
         if self._buffer or (hasattr(self._sock, "pending") and self._sock.pending()):
             return True
-        # Not by poll: that of gevent lets all other greenlets run first, while the other end waits for work.
+        # Avoid poll: gevent's version runs all other greenlets first, while the peer is waiting for work.
         seconds = self._sock.gettimeout()
-        with contextlib.suppress(OSError):  # a read will tell
+        with contextlib.suppress(OSError):  # the next read will report it
             self._sock.settimeout(0)
             try:
-                socket.socket.recv(self._sock, 1, socket.MSG_PEEK)  # below TLS
+                socket.socket.recv(self._sock, 1, socket.MSG_PEEK)  # bypasses TLS
             except BlockingIOError:
                 return False
             finally:
@@ -79,9 +79,9 @@ class Stream:
         return True
 
     def await_taken(self, seconds: float) -> None:
-        """Wait for the first byte of an answer; after so long only for who is there: its host has what we sent.
+        """Wait up to `seconds` for the first byte of a response.
 
-        Raises DeadlinePassed when it does not.
+        Raises DeadlinePassed if none arrives and the peer's TCP stack has not acknowledged everything that we sent.
         """
         poll = select.poll()
         poll.register(self.fileno(), select.POLLIN)
@@ -91,10 +91,10 @@ class Stream:
     # --- reading -------------------------------------------------------------------------------------
 
     def read_line(self, first_byte_s: float, is_answer: bool = False) -> bytes:
-        """The next line with its line end; empty when the other end closed between lines.
+        """Return the next line with its terminator, or b"" if the peer closed the connection between lines.
 
-        Of an answer, the time begins when the other end has taken what we sent: it cannot answer before.
-        Raises TooLong, DeadlinePassed, Unreachable (closed in the middle).
+        With `is_answer`, the timeout starts once the peer has received what we sent, since it cannot respond earlier.
+        Raises TooLong, DeadlinePassed, and Unreachable if the connection closes within a line.
         """
         buffer = self._buffer
         seconds = self.limits.line_s if buffer else first_byte_s
@@ -176,10 +176,11 @@ class Stream:
             raise self._broken(error, f"did not send a body of {size} bytes in time") from None
 
     def _read_ready(self, view: memoryview) -> int:
-        """What of a body has come by TLS already, without a wait; how many bytes.
+        """Read the TLS data that has already arrived, without blocking, and return its length.
 
-        The hot path: TLS gives at most 16 KiB a call, 64 calls for a block of 1 MiB, so these go straight to OpenSSL.
-        Whatever is not bytes (nothing there yet, the end, an error) is for the ordinary read that follows to meet.
+        This is the hot path. TLS returns at most 16 KiB per call, or 64 calls for a 1 MiB block, so these calls go
+        directly to OpenSSL. Anything other than data (would block, end of file, an error) is left to the ordinary read
+        that follows.
         """
         tls = self._sock._sslobj if self._is_ready_tls else None  # type: ignore[attr-defined]
         done, size = 0, len(view)
@@ -197,13 +198,13 @@ class Stream:
         return count
 
     def read_body(self, length: int) -> bytes:
-        """A message of that length."""
+        """Read and return a body of this length."""
         body = bytearray(length)
         self.read_into(memoryview(body))
         return bytes(body)
 
     def skip(self, length: int) -> None:
-        """Read a body that nobody wants."""
+        """Read and discard a body."""
         scratch = memoryview(bytearray(min(length, _SKIP_BYTES)))
         while length:
             count = min(length, len(scratch))
@@ -225,7 +226,7 @@ class Stream:
             )
 
     def take_descriptor(self) -> int:
-        """The descriptor that came first of those not taken; the caller closes it. Raises ProtocolError."""
+        """Return the oldest unclaimed descriptor. The caller closes it. Raises ProtocolError."""
         if not self._descriptors:
             raise errors.ProtocolError("no descriptor came with the line")
         return self._descriptors.popleft()
@@ -233,11 +234,11 @@ class Stream:
     # --- writing -------------------------------------------------------------------------------------
 
     def send(self, line: bytes, *bodies: bytes | memoryview, hear: Hear = hear_nothing) -> None:
-        """Send a line and its body; a large body is hardly copied. Raises DeadlinePassed, Unreachable.
+        """Send a line and its body, copying little of a large body. Raises DeadlinePassed, Unreachable.
 
-        `hear` is called from time to time while the other end takes nothing: who says something is at work.
+        `hear` is called periodically while the send is blocked. A peer that sends us something counts as alive.
         """
-        # TCP_CORK, with SO_RCVLOWAT at the reader, saves a quarter of TLS by itself, and nothing between busy nodes.
+        # TCP_CORK with SO_RCVLOWAT at the reader saves a quarter for TLS in isolation, but nothing between busy nodes.
         size = len(line) + sum(map(len, bodies))
         pieces = _pieces(line, bodies) if size > COALESCE_BYTES else [b"".join((line, *bodies))]
         patience = Timeouts(self._sock, self.limits, size, hear)
@@ -248,25 +249,25 @@ class Stream:
                     done += self._send_some(functools.partial(self._sock.send, view[done:] if done else view), patience)
 
     def send_with_descriptors(self, line: bytes, fds: Sequence[int], hear: Hear = hear_nothing) -> None:
-        """Send a line with open files, over a unix socket; else as `send`."""
+        """Like `send`, but pass open files along with the line over a Unix socket."""
         patience = Timeouts(self._sock, self.limits, len(line), hear)
         sent = self._send_some(lambda: socket.send_fds(self._sock, [line], list(fds)), patience)
         if sent < len(line):
             self.send(line[sent:], hear=hear)
 
     def _send_some(self, send: Callable[[], int], patience: Timeouts) -> int:
-        """What `send` returns, as soon as it can send anything."""
+        """Retry `send` until it sends something, and return its result."""
         patience.renew()
         try:
             while True:
                 self._sock.settimeout(min(LOOK_S, self.limits.taking_s))
                 with contextlib.suppress(TimeoutError):
-                    return send()  # TLS wants the same bytes again, and goes on where it was
+                    return send()  # TLS needs the same bytes on a retry, and resumes where it stopped
                 patience.check()
         except (OSError, ValueError) as error:
             raise self._not_taken(error) from None
         except AttributeError:
-            # gevent's TLS socket writes on after a wait, without a look whether another greenlet closed it meanwhile.
+            # After a wait, gevent's TLS socket resumes writing without checking whether another greenlet closed it.
             if self.fileno() >= 0:
                 raise
             raise self._not_taken(ValueError("it was closed")) from None
@@ -275,7 +276,7 @@ class Stream:
         self.is_gone = True
         return self._broken(error, "did not take what was sent to it in time")
 
-    # --- the end -------------------------------------------------------------------------------------
+    # --- errors and closing --------------------------------------------------------------------------
 
     def _broken(self, error: OSError | ValueError, too_late: str) -> errors.P2pfsError:
         if isinstance(error, TimeoutError):
@@ -288,14 +289,14 @@ class Stream:
                 f"{self.peer_name} does not accept our certificate ({reason.replace('_', ' ').lower()}); "
                 "is it another cluster's secret, an old certificate, one without clientAuth, or a wrong clock?"
             )
-        # ValueError is what `ssl` raises for a socket that another task closed meanwhile.
+        # `ssl` raises ValueError for a socket that another task has closed.
         text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
         return errors.Unreachable(f"the connection to {self.peer_name} broke: {text}")
 
     def linger(self) -> None:
-        """Before `close`: give the other end a chance to read our last words.
+        """Give the peer time to read our last message before `close`.
 
-        Closing a socket that has unread bytes makes the kernel reset the connection, which can overtake them.
+        Closing a socket with unread data makes the kernel send a reset, which can overtake that message.
         """
         end = time.monotonic() + self.limits.linger_s
         with contextlib.suppress(OSError, ValueError, errors.ProtocolError):
@@ -305,7 +306,7 @@ class Stream:
                 self._sock.settimeout(_time_left_s(end))
 
     def close(self) -> None:
-        """Close the socket and every descriptor that nobody took; a task that waits in a read or send is woken."""
+        """Close the socket and all unclaimed descriptors, waking any task that is blocked in a read or send."""
         self.is_gone = True
         while self._descriptors:
             os.close(self._descriptors.popleft())
@@ -314,22 +315,22 @@ class Stream:
         self._sock.close()
 
     def cut(self) -> None:
-        """End the connection for whoever reads or sends in another thread now; that one closes it."""
+        """Shut the connection down, waking any thread that is reading or sending. That thread closes it."""
         self.is_gone = True
         with contextlib.suppress(OSError):
             self._shut(socket.SHUT_RDWR)
 
     def drop(self) -> None:
-        """Close our descriptor alone: the connection goes on for another process that has it."""
+        """Close only our descriptor, leaving the connection open for another process that shares it."""
         self._sock.close()
 
     def _shut(self, how: int) -> None:
-        # That of the plain socket: the method of ssl's class drops TLS, and what is sent afterwards would go in clear.
+        # Use the plain socket's method: SSLSocket.shutdown drops TLS, so later sends would be unencrypted.
         socket.socket.shutdown(self._sock, how)
 
 
 def _pieces(line: bytes, bodies: Sequence[bytes | memoryview]) -> list[bytes | memoryview]:
-    """What to send where much is: the line takes as much of its body along as fits, and is no message of its own."""
+    """Split a large send so that the line shares its TLS record with the start of the body."""
     if not bodies:
         return [line]
     first, *others = [memoryview(body) for body in bodies]
@@ -338,5 +339,5 @@ def _pieces(line: bytes, bodies: Sequence[bytes | memoryview]) -> list[bytes | m
 
 
 def _time_left_s(end: float) -> float:
-    # Zero would mean "do not wait at all" to a socket.
+    # A timeout of zero would make the socket non-blocking.
     return max(0.001, end - time.monotonic())

@@ -1,4 +1,4 @@
-"""For how long to wait for the other end of a connection: by what it takes and says, not by the clock alone."""
+"""Defines connection timeouts, which take the peer's progress into account as well as the elapsed time."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ _BYTES_ACKED = struct.Struct("=120xQ")
 _INT = struct.Struct("=i")
 
 Hear = Callable[[], bool]
-"""Reads what the other end says, if anything; did it?"""
+"""Reads any pending message from the peer, and returns whether there was one."""
 
 
 def hear_nothing() -> bool:
-    """For who expects no word before everything is sent."""
+    """The default `Hear`, for callers that expect no message until everything is sent."""
     return False
 
 
@@ -29,36 +29,37 @@ class Limits(NamedTuple):
 
     handshake_s: float = 10.0
     line_s: float = 10.0
-    """The rest of a line, once it began."""
+    """For the rest of a line, once it has started."""
     progress_s: float = 10.0
-    """Some progress of a body that comes."""
+    """For any progress on an incoming body."""
     taking_s: float = 10.0
-    """Some progress of what we send; a client may pause for longer, its reader may be a person."""
+    """For any progress on a send. Clients get longer, because a person may be reading the output."""
     body_s: float = 10.0
-    """A body as a whole, and one second more for each `bytes_per_s`."""
+    """For a whole body, plus one second for each `bytes_per_s` bytes."""
     bytes_per_s: float = 1024.0
     control_answer_s: float = 10.0
-    """The first byte of an answer to a control verb, where the caller names no other."""
+    """For the first byte of the response to a control verb, unless the caller overrides it."""
     bulk_answer_s: float = 30.0
-    """The first byte of an answer to a bulk verb."""
+    """For the first byte of the response to a bulk verb."""
     part_s: float = 60.0
-    """Between the parts of a streaming answer."""
+    """Between the parts of a streaming response."""
     idle_s: float = 300.0
     """Between requests."""
     record_s: float = 60.0
     """Between the records of a streaming request."""
     linger_s: float = 2.0
-    """How long a refused peer may take to hear why, before its connection is closed."""
+    """For a rejected peer to read the error before its connection is closed."""
 
     def whole_body_s(self, length: int) -> float:
-        """How long a body of that length may take."""
+        """Return the timeout for a whole body of this length."""
         return self.body_s + length / self.bytes_per_s
 
 
 class Taken:
-    """How much of what we sent has arrived, as the kernel knows it; of a unix socket nothing.
+    """Tracks how many sent bytes TCP has acknowledged. Always 0 on a Unix socket.
 
-    A slow link takes some long before there is room for more, and TLS tells only when it is rid of all of a piece.
+    This shows progress earlier than `send` does: a slow link takes long to free buffer space, and TLS returns only
+    after sending a whole piece.
     """
 
     def __init__(self, sock: socket.socket) -> None:
@@ -71,23 +72,23 @@ class Taken:
         try:
             info = self._sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.size)
             return int(_BYTES_ACKED.unpack(info)[0])
-        except OSError:  # closed meanwhile
+        except OSError:  # closed concurrently
             return 0
 
     def has_grown(self) -> bool:
-        """Since the last look."""
+        """Return whether more bytes were acknowledged since the last check."""
         before, self._bytes = self._bytes, self._count()
         return self._bytes > before
 
 
 def is_on_its_way(sock: socket.socket) -> bool:
-    """Is there anything sent by TCP that the other end's host has not confirmed? Its program may not have read it."""
+    """Return whether any sent data is unacknowledged by TCP. Acknowledged data may still be unread by the peer."""
     count = fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(_INT.size))
     return bool(_INT.unpack(count)[0])
 
 
 class Timeouts:
-    """With who takes what we send: it lasts while he takes more than a trickle of it, or says something."""
+    """The timeout of one send, which is extended while the peer receives more than a trickle or sends a message."""
 
     def __init__(self, sock: socket.socket, limits: Limits, size: int, hear: Hear) -> None:
         self._sock = sock
@@ -98,11 +99,11 @@ class Timeouts:
         self._begun = self._moved = time.monotonic()
 
     def renew(self) -> None:
-        """Something was taken."""
+        """Record that the send made progress."""
         self._moved = time.monotonic()
 
     def check(self) -> None:
-        """Call it from time to time. Raises TimeoutError when nothing was taken for too long, or too little in all."""
+        """Raise TimeoutError if the send has stalled or is too slow overall. Call this periodically."""
         now, limits = time.monotonic(), self._limits
         if self._hear():
             self._begun = self._moved = now

@@ -1,12 +1,12 @@
-"""TLS contexts and handshakes: version 1.3, both sides authenticated, nothing else.
+"""Creates TLS contexts and runs handshakes. Only TLS 1.3 with mutual authentication is allowed.
 
-Certificates and keys come as files, which is what `ssl` reads: `ca.pem`, `cert.pem`, `key.pem` in one folder. The
-authority's file may hold several certificates: during a rotation of the secret both are accepted.
+Certificates and keys are passed as files, because that is what `ssl` reads: `ca.pem`, `cert.pem` and `key.pem` in one
+directory. The CA file may hold several certificates, so that both are accepted while the secret is rotated.
 
-Cipher, socket buffers and the size of a send are left at their defaults. Blocks of 1 MiB between two gevent processes
-over loopback ran at 1.25 to 1.5 GiB/s (6 GiB/s without TLS); 256 KiB to 4 MiB of socket buffer, and sends of 16 KiB,
-256 KiB or 1 MiB stayed within that spread. AES-128 gave a tenth more. TLS over memory buffers (`ssl.MemoryBIO`) takes
-the same CPU time and one copy more. OpenSSL's read-ahead, which `ssl` does not offer, makes no fetch faster.
+The cipher, socket buffers and send size keep their defaults. Blocks of 1 MiB between two gevent processes over loopback
+ran at 1.25 to 1.5 GiB/s (6 GiB/s without TLS). Socket buffers from 256 KiB to 4 MiB, and sends of 16 KiB, 256 KiB or 1
+MiB, stayed within that range. AES-128 was 10% faster. TLS over memory buffers (`ssl.MemoryBIO`) takes the same CPU time
+and one extra copy. OpenSSL's read-ahead, which `ssl` does not expose, does not speed up fetches.
 """
 
 from __future__ import annotations
@@ -28,43 +28,43 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.secret_files import require_private
 
 PEM = "-----BEGIN "
-"""What a certificate as text begins with, and no path does."""
+"""The prefix that distinguishes PEM text from a path."""
 
 A_NODES = (
     f"a node needs one without the common name {rights.CLIENT}, without a unit {rights.ROLE}..., and if it names its "
     "use, for serverAuth and clientAuth"
 )
-"""For who has an authority of his own, and gave a node something else."""
+"""Advice for operators who use their own CA and gave a node the wrong kind of certificate."""
 ALERT_S = 1.0
-"""How long a failed handshake is held for the other end to read why."""
+"""How long a connection stays open after a failed handshake, so that the peer can read the alert."""
 
 
 class Party(NamedTuple):
-    """Who is at the other end."""
+    """The authenticated peer of a connection."""
 
     id: str | None
-    """The hash of the key in its certificate; of a guest, its invitation; None for a local user."""
+    """The hash of the key in its certificate, the invitation id for a guest, or None for a local user."""
     kind: str
     """`member`, `client`, `guest` or `local`."""
     address: str
     rights: Right
-    """What it may ask for."""
+    """The operations that it may request."""
     issuer: str = ""
-    """The name of the authority that vouches for it; of a local user the role that was given him."""
+    """The name of its issuing CA, or for a local user the role that was assigned."""
     ends: float = math.inf
-    """Until when its certificate is valid: Unix time."""
+    """The expiry of its certificate, as Unix time."""
 
 
 Refusal = Callable[[Party], "str | None"]
-"""Why somebody whose certificate is good is refused all the same; None: it is not."""
+"""Returns the reason to reject a party despite its valid certificate, or None to accept it."""
 ByInvitation = Callable[[str], "GuestContext | None"]
-"""The context of the open invitation with that id."""
+"""Returns the context of the open invitation with a given id, if there is one."""
 
 
 class GuestContext(ssl.SSLContext):
-    """Of an invitation: whom it lets in is a guest, whatever name the certificate gives its issuer.
+    """The TLS context of an invitation. Every peer that it accepts is a guest, whatever the issuer's name.
 
-    OpenSSL takes a name in other letters, or with more spaces, for the same one.
+    That name is unreliable, because OpenSSL ignores case and extra spaces when comparing names.
     """
 
     invitation = ""
@@ -77,11 +77,11 @@ C = TypeVar("C", bound=ssl.SSLContext)
 def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
     context = kind(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # a member is known by its key, not by where it is
+    context.check_hostname = False  # a member is identified by its key, not by its address
     context.verify_mode = ssl.CERT_REQUIRED
     try:
         context.load_verify_locations(**({"cadata": ca} if ca.startswith(PEM) else {"cafile": ca}))
-        # An empty passphrase: an encrypted key is an error, not a question on the daemon's terminal.
+        # With an empty passphrase, an encrypted key is an error instead of a prompt on the daemon's terminal.
         context.load_cert_chain(cert, key, password="")
     except (OSError, ValueError) as error:
         raise errors.ConfigError(f"cannot use {ca}, {cert} and {key} for TLS: {error}") from None
@@ -89,10 +89,9 @@ def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
 
 
 def server_context(ca: str, cert: str, key: str, invited: ByInvitation | None = None) -> ssl.SSLContext:
-    """For listening: nobody gets a byte without a certificate that `ca` (a file, or PEM text) vouches for.
+    """Create a server context that requires a certificate from `ca` (a path or PEM text). Raises ConfigError.
 
-    Raises ConfigError. Who names an invitation in its first words (SNI) gets the context of that one instead, which
-    trusts its guests and nobody else.
+    A client that names an invitation by SNI gets that invitation's context instead, which trusts only its guests.
     """
     context = _server_context(ssl.SSLContext, ca, cert, key)
     if invited is not None:
@@ -101,7 +100,7 @@ def server_context(ca: str, cert: str, key: str, invited: ByInvitation | None = 
 
 
 def guest_context(invitation: str, ca: str, cert: str, key: str) -> GuestContext:
-    """For the guests of the invitation with that id, whose authority is `ca`. Raises ConfigError."""
+    """Create the server context for the guests of an invitation whose CA is `ca`. Raises ConfigError."""
     context = _server_context(GuestContext, ca, cert, key)
     context.invitation = invitation
     return context
@@ -109,7 +108,7 @@ def guest_context(invitation: str, ca: str, cert: str, key: str) -> GuestContext
 
 def _server_context(kind: type[C], ca: str, cert: str, key: str) -> C:
     context = _context(kind, ssl.PROTOCOL_TLS_SERVER, ca, cert, key)
-    # Connections are few and long, and a resumed one would not look at the certificate's dates again.
+    # Disable resumption: connections are few and long-lived, and a resumed one would skip the expiry check.
     context.num_tickets = 0
     return context
 
@@ -117,7 +116,7 @@ def _server_context(kind: type[C], ca: str, cert: str, key: str) -> C:
 def _choose(invited: ByInvitation, sock: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> int | None:
     id = invitation.id_of_server_name(name or "")
     if id is None:
-        return None  # members and clients name nobody
+        return None  # members and clients do not name an invitation
     chosen = invited(id)
     if chosen is None:
         return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
@@ -126,12 +125,12 @@ def _choose(invited: ByInvitation, sock: ssl.SSLObject, name: str | None, contex
 
 
 def client_context(ca: str, cert: str, key: str) -> ssl.SSLContext:
-    """For connecting. Raises ConfigError."""
+    """Create a context for outgoing connections. Raises ConfigError."""
     return _context(ssl.SSLContext, ssl.PROTOCOL_TLS_CLIENT, ca, cert, key)
 
 
 def client_context_from_dir(folder: str) -> ssl.SSLContext:
-    """For a client with a folder of its own (`--tls-dir`). Raises ConfigError, for a key that others can read too."""
+    """Create a client context from a `--tls-dir`. Raises ConfigError, also if other users can read the key."""
     folder = os.path.expanduser(folder)
     require_private(os.path.join(folder, "key.pem"), "a private key")
     return client_context(*(os.path.join(folder, name) for name in ("ca.pem", "cert.pem", "key.pem")))
@@ -140,11 +139,11 @@ def client_context_from_dir(folder: str) -> ssl.SSLContext:
 def connect(
     plain: socket.socket, context: ssl.SSLContext, address: str, deadline_s: float, name: str | None = None
 ) -> ssl.SSLSocket:
-    """The client's handshake over a connected socket, which is closed on failure. `name` is what it calls the node.
+    """Run the client handshake on a connected socket, which is closed on failure. `name` is the SNI name.
 
-    Raises IdentityRefused (the other end has no node's certificate that we accept), NotFound (it does not know that
-    name), TurnedAway, Unreachable, DeadlinePassed. That it does not accept ours shows only when something is read:
-    TLS 1.3 has no answer to the last message.
+    Raises IdentityRefused if the peer has no acceptable node certificate, NotFound if it does not know `name`, and
+    TurnedAway, Unreachable or DeadlinePassed. If the peer rejects our certificate, only the next read shows it, because
+    TLS 1.3 does not acknowledge the last handshake message.
     """
     try:
         secure = _wrap(plain, context, server_side=False, name=name)
@@ -161,7 +160,7 @@ def connect(
     except OSError as error:
         if getattr(error, "reason", None) == "TLSV1_UNRECOGNIZED_NAME":
             raise errors.NotFound(f"{address} is not known as {name}") from None
-        # An end without a word is the one or the other of these, as the version of Python has it.
+        # The exception for a close without an alert depends on the Python version.
         is_end = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionError)
         kind = errors.TurnedAway if is_end else errors.Unreachable
         raise kind(
@@ -176,10 +175,10 @@ def connect(
 
 
 def _require_node(secure: ssl.SSLSocket, address: str) -> None:
-    """Raises IdentityRefused for a client in a node's place: it would read what is sent, and answer as it likes.
+    """Raise IdentityRefused if the server has a client certificate, since it could read our data and forge responses.
 
-    TLS knows only if the certificate names its use, which not every authority does. By `ssl` alone: `cryptography`
-    takes longer to import than a command of a remote client takes to run.
+    TLS catches this only if the certificate states its key usage, which not every CA does. This uses only `ssl`,
+    because importing `cryptography` takes longer than running a remote client's command.
     """
     try:
         subject: Any = (secure.getpeercert() or {})["subject"]
@@ -193,15 +192,15 @@ def _require_node(secure: ssl.SSLSocket, address: str) -> None:
 
 
 def prepare(plain: socket.socket, context: ssl.SSLContext) -> ssl.SSLSocket:
-    """An accepted socket before its handshake, in the place of the plain one. Waits for nothing.
+    """Wrap an accepted socket for TLS, without blocking or starting the handshake.
 
-    Raises OSError, and has closed the socket then.
+    Raises OSError after closing the socket.
     """
     return _wrap(plain, context, server_side=True)
 
 
 def accept(secure: ssl.SSLSocket, address: str, deadline_s: float) -> None:
-    """The server's handshake over a prepared socket, which is closed on failure. Raises IdentityRefused."""
+    """Run the server handshake on a socket from `prepare`, which is closed on failure. Raises IdentityRefused."""
     try:
         _handshake(secure, deadline_s)
     except TimeoutError:
@@ -226,8 +225,8 @@ def _wrap(plain: socket.socket, context: ssl.SSLContext, server_side: bool, name
 
 
 def _handshake(secure: ssl.SSLSocket, deadline_s: float) -> None:
-    # By hand, because a socket's timeout is one for each wait: a stranger who sends a byte now and then would hold
-    # the handshake for as long as it likes.
+    # Poll explicitly, because a socket timeout applies to each wait separately. A client that trickles bytes could
+    # otherwise keep the handshake open indefinitely.
     end = time.monotonic() + deadline_s
     try:
         while True:
@@ -245,7 +244,7 @@ def _handshake(secure: ssl.SSLSocket, deadline_s: float) -> None:
 
 
 def _let_read(secure: ssl.SSLSocket) -> None:
-    """Let the other end read the alert that says why: closing with bytes unread would make the kernel reset at once."""
+    """Let the peer read our TLS alert. Closing with unread data would make the kernel reset the connection at once."""
     end = time.monotonic() + ALERT_S
     with contextlib.suppress(OSError):
         socket.socket.shutdown(secure, socket.SHUT_WR)
@@ -269,11 +268,11 @@ def _reason(error: OSError) -> str:
 
 
 def party_of(secure: ssl.SSLSocket) -> Party:
-    """Whom the verified certificate at the other end belongs to. Raises IdentityRefused.
+    """Identify the peer from its verified certificate. Raises IdentityRefused.
 
-    Its id comes from the key that TLS proved, never from a name; names only take rights away.
+    The id comes from the key that TLS verified, never from a name. Names can only reduce rights.
     """
-    from p2pfs.net import certificates  # here: a client with a certificate does without `cryptography`
+    from p2pfs.net import certificates  # imported late: a client with a certificate does not need `cryptography`
 
     try:
         der = secure.getpeercert(binary_form=True)
