@@ -1,1 +1,1 @@
-"""Making a new node: `p2pfs-node init` for the first one of a cluster, `p2pfs-node join` for each of the others."""
+"""Sets up new nodes: `p2pfs-node init` for the first node of a cluster, and `p2pfs-node join` for the others."""

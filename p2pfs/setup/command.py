@@ -1,4 +1,4 @@
-"""`p2pfs-node`, as far as it needs no node: `install`, and what a single verb does. All else is the daemon's."""
+"""Handles the parts of `p2pfs-node` that need no node: `install` and subcommand help. The daemon does the rest."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ VERBS = ("init", "join", "s3")
 
 
 def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
-    """Run the command; `usage` is the whole text, `run` does what is left."""
+    """Run the command and return its exit code. `usage` is the full help text, and `run` handles everything else."""
     verb = next(iter(argv), "")
     if verb in VERBS and {"-h", "--help"} & set(argv[1:argv.index("--") if "--" in argv else None]):
         return _tell(page(usage, verb))
@@ -32,7 +32,7 @@ def main(argv: list[str], usage: str, run: Callable[[list[str]], int]) -> int:
 
 
 def _tell(text: str) -> int:
-    """Print it; whoever closed the pipe (`| head`) has seen enough."""
+    """Print the text and return 0, ignoring a closed pipe (`| head`)."""
     try:
         sys.stdout.write(text)
         sys.stdout.flush()
@@ -42,7 +42,7 @@ def _tell(text: str) -> int:
 
 
 def page(usage: str, verb: str) -> str:
-    """What the usage text says of one verb: its line, what it does, its options, its examples."""
+    """Extract one subcommand's help from the usage text: its synopsis, description, options and examples."""
     lines = [line for line in usage.splitlines() if line.startswith(f"  p2pfs-node {verb} ")]
     does = re.search(rf"^  {verb} .*\n(?:    .*\n)*", usage, re.MULTILINE)
     options = re.findall(r"^  -.*\n(?:     .*\n)*", usage, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""`p2pfs-node init`: the first node of a cluster."""
+"""Implements `p2pfs-node init`, which creates the first node of a cluster."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from p2pfs.setup.service import is_of_service
 
 
 def init(path: str, options: list[str]) -> list[str]:
-    """Make secret, identity and configuration of a first node; lines that say what, and what to do next.
+    """Create the first node's secret, identity and configuration. Return a summary and the next steps, as lines.
 
-    Raises Refused when there is a node already, ConfigError.
+    Raises ConfigError, and Refused if a node already exists.
     """
     site = Site(path, options)
     with site.held():
@@ -20,7 +20,7 @@ def init(path: str, options: list[str]) -> list[str]:
         lines = [f"{config.node.name} {identity.id[:12]} is the first node of the cluster {identity.clusters[0][:16]}:"]
         lines += site.summary(config)
         if split_address(address)[1] == 0:
-            return lines  # which port that is will be known when it runs: `p2pfs-cli invite`
+            return lines  # the port is unknown until the node runs; use `p2pfs-cli invite` then
         token, _ = Invitations(config.node.data_dir).invite(address, identity.clusters[0], LASTS_S, is_once=False)
     where = f"-c {site.file} " if is_of_service(site.file) else ""
     lines += ["", "Then, within an hour, on each machine that is to join:", f"  p2pfs-node join {where}{token}"]

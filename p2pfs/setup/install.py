@@ -1,4 +1,4 @@
-"""`p2pfs-node install`: a program that pip has put somewhere becomes one that the system knows."""
+"""Implements `p2pfs-node install`, which adds the service, man pages, completions and commands to the system."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ It ends when you log out, unless: loginctl enable-linger""",
 
 
 def install(argv: list[str]) -> Iterator[str]:
-    """Do what the words after the verb say; a line for each thing done, then what to do next.
+    """Run `install` with these arguments. Yield a line for each step, and then what to do next.
 
     Raises UsageError, Refused, NoSpace.
     """
@@ -76,7 +76,7 @@ def install(argv: list[str]) -> Iterator[str]:
 
 
 class Step(NamedTuple):
-    """Something to do, and how it is told."""
+    """An installation step and its description."""
 
     said: str
     do: Callable[[], None]
@@ -118,7 +118,7 @@ def _write(target: Path, source: bytes | Path) -> None:
 
 
 def _systemctl(is_mine: bool, *words: str) -> Iterator[Step]:
-    """One command, where systemd runs."""
+    """Yield a systemctl step, if systemd is running."""
     if os.path.isdir("/run/systemd/system"):
         yield _command("systemctl", *["--user"] * is_mine, *words)
 

@@ -1,4 +1,4 @@
-"""`p2pfs-node join`: from the token of an invitation to a node of the cluster, ready to start."""
+"""Implements `p2pfs-node join`, which uses an invitation token to set up a cluster member that is ready to start."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from p2pfs.setup.node_files import LISTEN, Site, is_there
 
 
 def join(text: str, path: str, options: list[str], now: Callable[[], float] = time.time) -> list[str]:
-    """Get what a member needs from the node that invited, and write it; lines that say what, and what to do next.
+    """Fetch the cluster's settings from the inviting node and write the node's files. Return the lines to print.
 
-    Everything here is looked at before the token is used. Raises Refused for one that is no token or has expired, or
-    when there is a node already, and what `ask` raises.
+    All local checks run before the token is used. Raises Refused if the token is invalid or expired or if a node
+    already exists, and propagates the errors of `ask`.
     """
     token = parse_token(text)
     late_s = now() - token.expires
@@ -43,7 +43,7 @@ def join(text: str, path: str, options: list[str], now: Callable[[], float] = ti
 
 
 def _listen(token: InvitationToken) -> str:
-    """The usual port, on the address that this machine has on the way to the node that invited."""
+    """Return the listen address from the environment, or the default port on our address towards the inviter."""
     if variable := os.environ.get(ROWS[LISTEN].variable):
         return variable
     host, port = split_address(token.address)
@@ -51,7 +51,7 @@ def _listen(token: InvitationToken) -> str:
     try:
         family, kind, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
-            probe.connect(address)  # of datagrams: nothing is sent
+            probe.connect(address)  # connecting a UDP socket sends nothing
             ours = probe.getsockname()[0]
     except OSError as error:
         raise errors.Unreachable(f"{token.address} cannot be reached: {error.strerror or error}") from None

@@ -1,4 +1,4 @@
-"""The connection of a guest: a machine that was invited asks, once, for what makes it a member."""
+"""Sends the JOIN request with which an invited machine (a guest) obtains the cluster's secrets, seeds and options."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ GUEST = "guest"
 
 
 class Welcome(NamedTuple):
-    """What a new node gets."""
+    """The response to JOIN: the settings that a new member needs."""
 
     secrets: list[str]
-    """The cluster's; the first is the one to use, others are accepted too."""
+    """The cluster's secrets. The first is current, and the others are also accepted."""
     seeds: list[str]
     options: dict[str, Any]
-    """Those that all nodes of the cluster have alike, by `section.key`, as parsed."""
+    """The parsed cluster-wide options, by `section.key`."""
 
     def __repr__(self) -> str:
         return f"Welcome(from {self.seeds})"
 
 
 def ask(token: InvitationToken, name: str) -> Welcome:
-    """Take the invitation up, as a machine of that name.
+    """Redeem an invitation under the given node name.
 
-    Both ends prove by TLS that they know the token, and what comes is compared with it: another machine that has the
-    same token cannot pass its own cluster off as this one. Raises Refused when it is used up, expired or not the
-    node's, IdentityRefused, Unreachable, DeadlinePassed.
+    Both sides prove over TLS that they know the token. The returned secrets are checked against the token's cluster
+    fingerprint, so another holder of the token cannot substitute its own cluster. Raises Refused if the invitation is
+    used up, expired or unknown to the node, and IdentityRefused, Unreachable or DeadlinePassed.
     """
     authority = certificates.derive_authority(format_token(token), certificates.INVITATION)
     try:
@@ -64,7 +64,7 @@ def _context(authority: Authority) -> ssl.SSLContext:
     key = certificates.new_key()
     now = datetime.datetime.now(datetime.UTC)
     certificate = certificates.issue(authority, certificates.load_key(key), GUEST, now)
-    with tempfile.TemporaryDirectory(prefix="p2pfs-join-") as folder:  # `ssl` reads files only
+    with tempfile.TemporaryDirectory(prefix="p2pfs-join-") as folder:  # `ssl` only reads files
         cert_file, key_file = Path(folder) / "cert.pem", Path(folder) / "key.pem"
         cert_file.write_bytes(certificate)
         key_file.write_bytes(key)
@@ -72,10 +72,7 @@ def _context(authority: Authority) -> ssl.SSLContext:
 
 
 def parse_welcome(body: bytes) -> Welcome:
-    """Check the JSON of a JOIN answer. What it calls options that this version does not know is left out.
-
-    Raises ProtocolError.
-    """
+    """Parse and validate a JOIN response, ignoring options that this version does not know. Raises ProtocolError."""
     answer = wire.parse_json(body, dict)
     secrets, seeds = _texts(answer, "secrets", 8), _texts(answer, "seeds", 16)
     given = answer.get("options")

@@ -1,6 +1,6 @@
-"""The files of a new node: the secret, the identity in the data directory, and the configuration that names both.
+"""Writes the files of a new node: the secret, the identity in the data directory, and the configuration.
 
-The configuration comes last, so that what was cut off is no node yet and can be begun again.
+The configuration is written last, so an interrupted setup leaves no node and can be run again.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ _MADE_HERE = ("cluster.secret", "cluster.secret_file", "cluster.tls_")
 
 
 class Site:
-    """Where a new node is to be. Making one of these changes nothing."""
+    """The location of a new node's files. Constructing it changes nothing on disk."""
 
     def __init__(self, path: str, options: Iterable[str]) -> None:
-        """`path` is the configuration file, `options` are `section.key=value`.
+        """`path` is the configuration file, and `options` have the form `section.key=value`.
 
-        Raises Refused when the file is there already, ConfigError for options that cannot be used.
+        Raises Refused if the file already exists, and ConfigError for unusable options.
         """
         self.path = path
         self.options = list(options)
@@ -42,16 +42,16 @@ class Site:
             )
         for option in self.options:
             for name in _MADE_HERE:
-                if option.strip().startswith(name):  # the rest may be a secret, with an = or without
+                if option.strip().startswith(name):  # never echo the rest: it may be a secret, with or without an =
                     raise errors.ConfigError(f"-o {name}…: the secret goes to {self.secret_file}")
 
     def draft(self) -> Config:
-        """What the configuration will be, with a secret that is nobody's. Raises ConfigError."""
+        """Return a preview of the configuration, with a throwaway secret. Raises ConfigError."""
         return load(None, [*self.options, f"cluster.secret={new_secret()}"])
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """The folders are there, can be written to, and no node uses them until the end of the block.
+        """Create the directories, check that they are usable, and lock the data directory for the `with` block.
 
         Raises ConfigError, Refused.
         """
@@ -81,9 +81,9 @@ class Site:
             lock.close()
 
     def settle(self, secrets: Iterable[str], options: Iterable[str] = ()) -> tuple[Config, Identity]:
-        """Write all of it; `options` come before those that were given. A secret file that is there stays.
+        """Write all the files, keeping an existing secret file. The constructor's options override `options`.
 
-        Raises ConfigError, Refused (the data directory is another cluster's), NoSpace.
+        Raises ConfigError, NoSpace, and Refused if the data directory belongs to another cluster.
         """
         if not is_there(self.secret_file):
             write_atomically(self.secret_file, "".join(f"{secret}\n" for secret in secrets).encode("utf-8"))
@@ -94,7 +94,7 @@ class Site:
         return config, identity
 
     def summary(self, config: Config) -> list[str]:
-        """Lines that tell what was written, and how the node is started."""
+        """Return lines that describe the written files and how to start the node."""
         width = max(len(str(path)) for path in (self.file, self.secret_file, config.node.data_dir)) + 2
         lines = [
             f"  {self.file!s:<{width}}configuration, every option explained",
@@ -108,7 +108,7 @@ class Site:
 
 
 def is_there(path: Path) -> bool:
-    """True when there is such a file. Raises Refused when this user may not look, or there can be none."""
+    """Return whether the path exists. Raises Refused if it is inaccessible or invalid."""
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):

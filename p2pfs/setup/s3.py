@@ -1,4 +1,4 @@
-"""`p2pfs-node s3`: from an empty folder to a node that S3 clients can use, with a key and buckets."""
+"""Implements `p2pfs-node s3`, which turns an empty directory into an S3 server with an access key and buckets."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ ROLE = "admin"
 
 
 class Wanted(NamedTuple):
-    """What the environment asks for."""
+    """The access key and buckets that environment variables request."""
 
     access_key: str = ""
-    """Empty: a random one."""
+    """Empty to use an existing admin key or generate one."""
     secret_key: str = ""
     buckets: tuple[str, ...] = ()
 
@@ -34,7 +34,7 @@ class Wanted(NamedTuple):
 
 
 class Key(NamedTuple):
-    """An access key, and whether it was made just now with a random secret."""
+    """An access key. `is_news` is True if it was just created with a random secret."""
 
     access_key: str
     secret_key: str
@@ -45,7 +45,7 @@ class Key(NamedTuple):
 
 
 def take_wanted(environ: MutableMapping[str, str]) -> Wanted:
-    """Take it out of the environment, so that no other process gets the secret. Raises ConfigError."""
+    """Read the settings and remove them from the environment, so no child inherits the secret. Raises ConfigError."""
     pairs = [
         [environ.pop(name, "") for name in names]
         for names in (("P2PFS_S3_ACCESS_KEY", "P2PFS_S3_SECRET_KEY"), ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"))
@@ -63,7 +63,7 @@ def take_wanted(environ: MutableMapping[str, str]) -> Wanted:
 
 
 def settle(folder: str, options: list[str]) -> str:
-    """The configuration of the node in a folder; a node is made when there is none. Raises Refused, ConfigError."""
+    """Create a node in `folder` unless one exists, and return its configuration path. Raises Refused, ConfigError."""
     path = str(Path(folder).expanduser() / CONFIG)
     if not is_there(Path(path)):
         site = Site(path, [f"node.data_dir={folder}", *options])
@@ -73,18 +73,18 @@ def settle(folder: str, options: list[str]) -> str:
 
 
 def open_shop(config: Config, wanted: Wanted) -> Key:
-    """See to it that the running node has a key and the buckets. Raises P2pfsError."""
+    """Make sure that the running node has an access key and the requested buckets. Raises P2pfsError."""
     with contextlib.closing(connect(str(config.control_path), None, CONNECT_S, None)) as connection:
         key = _key(connection, wanted)
         for name in wanted.buckets:
             place = RowKey(BUCKET, "", name)
             made = Change(((place, f'{{"at":{time.time_ns() // 1_000_000}}}'),), ((place, ABSENT),))
-            connection.request("CHANGE", body=wire.dump_json(made.to_wire()))  # one that is there stays as it is
+            connection.request("CHANGE", body=wire.dump_json(made.to_wire()))  # an existing bucket is left unchanged
         return key
 
 
 def _key(connection: Connection, wanted: Wanted) -> Key:
-    """The one that is wanted, else the first that may do everything."""
+    """Return the requested key, or else the oldest unrestricted admin key. Creates or replaces the key if needed."""
     keys = _ask(connection, "KEYS", do="list")["keys"]
     able = sorted((it["created"], it["access_key"]) for it in keys if it["role"] == ROLE and not it["bucket"])
     name = wanted.access_key or (able[0][1] if able else "")
@@ -102,7 +102,7 @@ def _ask(connection: Connection, verb: str, **wish: Any) -> dict[str, Any]:
 
 
 def greeting(url: str, key: Key, is_terminal: bool) -> str:
-    """Lines that S3 clients read from their environment. A log gets the secret once, when it is made."""
+    """Format the environment variables for S3 clients. Outside a terminal, the secret is shown only when new."""
     lines = [f"AWS_ENDPOINT_URL={url.rstrip('/')}", f"AWS_ACCESS_KEY_ID={key.access_key}"]
     if key.is_news or is_terminal:
         lines.append(f"AWS_SECRET_ACCESS_KEY={key.secret_key}")

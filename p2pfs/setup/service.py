@@ -1,4 +1,4 @@
-"""The node of the system's service: its user, its folders."""
+"""Defines the user and directories of the system service, and switches to that user during setup."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ DATA_DIR = "/var/lib/p2pfs"
 
 
 def has_user() -> bool:
-    """Is there the user that the service runs as?"""
+    """Return whether the service's user account exists."""
     try:
         pwd.getpwnam(USER)
     except KeyError:
@@ -22,16 +22,16 @@ def has_user() -> bool:
 
 
 def is_of_service(file: Path) -> bool:
-    """Is this the configuration of the service?"""
+    """Return whether a configuration file is in the service's configuration directory."""
     return str(file.parent) == CONFIG_DIR
 
 
 def become_service(file: Path) -> None:
-    """Where root makes the node that the service will run, do so as its user, who has to read and write all of it."""
+    """Switch to the service's user if root is setting up the service's node, so that this user owns the files."""
     if not is_of_service(file) or os.geteuid() != 0 or not has_user():
         return
     user = pwd.getpwnam(USER)
     os.initgroups(USER, user.pw_gid)
     os.setgid(user.pw_gid)
     os.setuid(user.pw_uid)
-    os.environ |= {"HOME": DATA_DIR, "XDG_DATA_HOME": os.path.dirname(DATA_DIR)}  # as the unit has it
+    os.environ |= {"HOME": DATA_DIR, "XDG_DATA_HOME": os.path.dirname(DATA_DIR)}  # as in the unit file

@@ -1,4 +1,4 @@
-"""The files with which the system knows a program: where they came with it, and where they belong."""
+"""Locates the packaged systemd unit, man pages and shell completions, and determines where to install them."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from p2pfs import errors
 COMMANDS = ("p2pfs-node", "p2pfs-cli")
 SERVICE = "p2pfs/p2pfs-node.service"
 HIDDEN = ("/home/", "/root/", "/run/user/", "/tmp/", "/var/tmp/")  # noqa: S108 - nothing is written there
-"""What the service cannot see: ProtectHome, PrivateTmp."""
+"""Directories that ProtectHome and PrivateTmp hide from the service."""
 OF_USERS = {
     "Description", "Documentation", "StartLimitIntervalSec", "Type", "NotifyAccess", "ExecStart", "ExecReload",
     "Restart", "RestartSec", "RestartPreventExitStatus", "TimeoutStartSec", "TimeoutStopSec", "WatchdogSec",
     "SyslogLevel", "StandardOutput", "StandardError", "LimitCORE", "UMask", "WantedBy",
 }
-"""What of the unit a user's own systemd can do: the rest takes root."""
+"""The unit settings that work under a user's own systemd instance. The others need root."""
 
 
 def files(programs: Path, is_mine: bool) -> dict[Path, bytes | Path]:
-    """By the place where it belongs, what is to be there: bytes, or the program that a link leads to.
+    """Map each destination path to its content, or to the program that a symlink there should point to.
 
-    Raises Refused when the service could not run the program, or the files did not come with it.
+    Raises Refused if the service could not run the program, or if the packaged files are missing.
     """
     share, units, commands = Path("/usr/local/share"), Path("/etc/systemd/system"), Path("/usr/local/bin")
     if is_mine:
@@ -46,7 +46,7 @@ def files(programs: Path, is_mine: bool) -> dict[Path, bytes | Path]:
 
 
 def see_python() -> None:
-    """Raises Refused when the service could not see the Python that runs this: pyenv and uv have theirs in a home."""
+    """Raise Refused if this Python is hidden from the service, as those of pyenv and uv in a home directory are."""
     if f"{sys.base_prefix}/".startswith(HIDDEN):
         raise errors.Refused(
             f"the service would not see {sys.base_prefix}, where this Python is: make the environment anew with the "
@@ -55,9 +55,9 @@ def see_python() -> None:
 
 
 def came_with() -> dict[str, Path]:
-    """What is below `share`, by its path there. Raises Refused when it is not to be found."""
+    """Return the packaged files, keyed by their path below `share`. Raises Refused if they are missing."""
     conf = Path(__file__).parents[2] / "conf"
-    if (conf / "p2pfs-node.service").is_file():  # a checkout
+    if (conf / "p2pfs-node.service").is_file():  # a source checkout
         shares = (path for path in (conf / "share").rglob("*") if path.is_file())
         return {SERVICE: conf / "p2pfs-node.service"} | {str(path.relative_to(conf / "share")): path for path in shares}
     try:
@@ -74,7 +74,7 @@ def came_with() -> dict[str, Path]:
 
 
 def unit(text: str, program: Path, is_mine: bool) -> str:
-    """The unit for this program."""
+    """Adapt the unit file to this program's path, and with `is_mine` to a user's systemd instance."""
     path = str(program).replace("%", "%%")
     text = re.sub("(?m)^(Exec[A-Z][a-z]+)=.*?p2pfs-node ", lambda found: f"{found[1]}={path} ", text)
     if not is_mine:
