@@ -1,4 +1,4 @@
-"""How a node is configured: one table of options (`options`), read (`loading`) and printed (`printing`)."""
+"""Node configuration: the option table (`options`), and how it is loaded (`loading`) and printed (`printing`)."""
 
 from p2pfs.config.kinds import Secret, is_loopback, new_secret, spellings, split_address
 from p2pfs.config.loading import load, overruled, reloaded

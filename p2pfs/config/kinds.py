@@ -1,4 +1,4 @@
-"""The kinds of values that an option can have: how each is read, printed and explained."""
+"""The value types of options, and how each is parsed, printed and described."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from p2pfs import errors, ini, units
 T = TypeVar("T")
 
 SECRET_LEAST = 32
-"""Characters. A secret is the only thing between the network and the data, and can be guessed at offline."""
+"""Minimum length in characters. The secret alone protects the data from the network, and can be guessed offline."""
 
 
 class Secret:
-    """A text that no message, log or `repr` shows."""
+    """A string that is hidden from messages, logs and `repr`."""
 
     def __init__(self, text: str) -> None:
         self._text = text
 
     def reveal(self) -> str:
-        """The text itself; call it where the text is used, and keep the result nowhere."""
+        """Return the secret text. Call this at the point of use and do not store the result."""
         return self._text
 
     def __bool__(self) -> bool:
@@ -42,15 +42,15 @@ class Secret:
 
 
 def new_secret() -> str:
-    """A fresh cluster secret: 256 bits as 64 hex digits."""
+    """Generate a cluster secret: 256 random bits as 64 hex digits."""
     return secrets.token_hex(32)
 
 
 def spellings(secret: Secret) -> tuple[Secret, ...]:
-    """A secret as it was written, and before it the one that was meant.
+    """Return the normalized form of a secret, followed by the literal one if it differs.
 
-    These differ where one of `new_secret` stands in quotes, in capitals or before a full stop. The written one stays
-    good: all nodes of a cluster may have it so.
+    They differ if a secret from `new_secret` was pasted with quotes, in uppercase or with a trailing period. The
+    literal form stays valid because all nodes of a cluster may be using it.
     """
     found = re.fullmatch(r"\W*([0-9a-f]{64})\W*", secret.reveal(), re.ASCII | re.IGNORECASE)
     return tuple(dict.fromkeys((Secret(found[1].lower()), secret))) if found else (secret,)
@@ -58,7 +58,7 @@ def spellings(secret: Secret) -> tuple[Secret, ...]:
 
 @dataclass(frozen=True)
 class Kind(Generic[T]):
-    """`parse` raises UsageError; `show` gives a text that `parse` reads as the same value."""
+    """An option type. `parse` raises UsageError, and `show` returns text that parses to the same value."""
 
     name: str
     allowed: str
@@ -73,12 +73,12 @@ def _checked(text: str, pattern: str, allowed: str) -> str:
 
 
 def word(allowed: str, pattern: str) -> Kind[str]:
-    """A text of a given form."""
+    """Return a type for strings that match `pattern`."""
     return Kind("text", allowed, lambda text: _checked(text, pattern, allowed))
 
 
 def choice(*values: str, **others: str) -> Kind[str]:
-    """One of a few words, in any case; `others` are what people call them, too."""
+    """Return a type for one of `values`, ignoring case. `others` maps aliases to values."""
     allowed = ", ".join(values)
     meant = {value.lower(): value for value in values} | others
 
@@ -96,7 +96,7 @@ def _ranged(least: float, most: float, show: Callable[[float], str], value: floa
 
 
 def integer(least: int, most: int) -> Kind[int]:
-    """A whole number."""
+    """Return a type for integers in an inclusive range."""
     allowed = f"a whole number from {least} to {most}"
 
     def parse(text: str) -> int:
@@ -108,7 +108,7 @@ def integer(least: int, most: int) -> Kind[int]:
 
 
 def number(least: float, most: float) -> Kind[float]:
-    """A number with decimals."""
+    """Return a type for decimal numbers in an inclusive range."""
     allowed = f"a number from {least:g} to {most:g}"
 
     def parse(text: str) -> float:
@@ -120,7 +120,7 @@ def number(least: float, most: float) -> Kind[float]:
 
 
 def duration(least: str, most: str) -> Kind[float]:
-    """Seconds."""
+    """Return a type for durations in an inclusive range, parsed to seconds."""
     least_s, most_s = units.parse_duration(least), units.parse_duration(most)
 
     def parse(text: str) -> float:
@@ -132,7 +132,7 @@ def duration(least: str, most: str) -> Kind[float]:
 
 
 def size(least: str) -> Kind[int]:
-    """Bytes."""
+    """Return a type for sizes of at least `least`, parsed to bytes."""
     least_bytes = units.parse_size(least)
 
     def parse(text: str) -> int:
@@ -145,19 +145,19 @@ def size(least: str) -> Kind[int]:
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host (an IPv6 address without its brackets) and port of a text that an address option took."""
+    """Split a validated address into host and port, removing the brackets of an IPv6 address."""
     host, _, port = address.rpartition(":")
     return host.strip("[]"), int(port)
 
 
 def is_loopback(address: str) -> bool:
-    """True when only this machine can connect to it."""
+    """Return whether only this machine can connect to the address."""
     host, _ = split_address(address)
     return host == "localhost" or (_is_ip(host) and ipaddress.ip_address(host).is_loopback)
 
 
 def is_wildcard(address: str) -> bool:
-    """True for an address that means every interface: one can listen there, and nobody can connect to it."""
+    """Return whether the address means all interfaces, which is valid for listening but not for connecting."""
     host, _ = split_address(address)
     return _is_ip(host) and ipaddress.ip_address(host).is_unspecified
 
@@ -184,7 +184,7 @@ def _address(least_port: int) -> Callable[[str], str]:
 
 
 def _parse_listen(text: str) -> str:
-    # `:4801` and `*:4801`, as other servers take them, are every interface.
+    # As in other servers, `:4801` and `*:4801` mean all interfaces.
     return _address(0)(re.sub(r"^\*?:(?=[0-9]+$)", "0.0.0.0:", text))
 
 
@@ -224,7 +224,7 @@ def _parse_mode(text: str) -> int:
 
 
 def _parse_secret(text: str) -> Secret:
-    # The message must not quote the text: it is a secret, if a bad one.
+    # The message must not quote the text: even an invalid secret is secret.
     if 0 < len(text) < SECRET_LEAST or not text.isprintable() or " " in text:
         raise errors.UsageError(f"that is no secret; allowed: {SECRET_ALLOWED}")
     return Secret(text)

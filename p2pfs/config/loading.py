@@ -1,6 +1,6 @@
-"""From defaults, file, environment and `-o` to a checked `Config`; each later source wins.
+"""Loads and validates a `Config` from defaults, the file, the environment and `-o`; later sources win.
 
-Whatever is wrong is a ConfigError that names the place, the key, what is allowed, and the nearest thing that exists.
+Every problem raises a ConfigError that names the source, the key, the allowed values and the closest valid name.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from p2pfs.secret_files import require_private
 
 MAX_FILE = 1 << 20
 MAX_SOCKET_PATH = 107
-"""Bytes that fit into sockaddr_un.sun_path on Linux with its final zero (unix(7))."""
+"""The longest path that fits in Linux's sockaddr_un.sun_path before the terminating zero (unix(7))."""
 
 
 KNOWN = {section: [row.key for row in ROWS.values() if row.section == section] for section in SECTIONS}
@@ -32,9 +32,9 @@ def load(
     overrides: Iterable[str] = (),
     environ: Mapping[str, str] | None = None,
 ) -> Config:
-    """The configuration of a node. `overrides` are `section.key=value`; `environ` is os.environ unless given.
+    """Load a node's configuration. `overrides` are `section.key=value` strings; `environ` defaults to os.environ.
 
-    Raises ConfigError for anything that cannot be used, a secret that others can read among it.
+    Raises ConfigError for anything unusable, including a secret that other users can read.
     """
     environ = os.environ if environ is None else environ
     settings: dict[str, Setting] = {}
@@ -47,9 +47,10 @@ def load(
 
 
 def reloaded(old: Config, new: Config) -> tuple[Config, list[Row], list[Row]]:
-    """`old` with what may change on SIGHUP taken from `new`; the rows that did; those that wait for a restart.
+    """Apply the reloadable options of `new` to `old`, as on SIGHUP.
 
-    Raises ConfigError when the mixture contradicts itself.
+    Return the result, the options that changed, and those that need a restart. Raises ConfigError if the result is
+    inconsistent.
     """
     differing = [row for row in ROWS.values() if old.value(row) != new.value(row)]
     sections = {
@@ -63,14 +64,14 @@ def reloaded(old: Config, new: Config) -> tuple[Config, list[Row], list[Row]]:
     _check_together(merged, {})
     applied = [row for row in differing if row.reloadable]
     if old.secrets != new.secrets and not any(row.name.startswith("cluster.secret") for row in applied):
-        applied.append(ROWS["cluster.secret_file"])  # another content under the same name
+        applied.append(ROWS["cluster.secret_file"])  # The same file has new content.
     return merged, applied, [row for row in differing if not row.reloadable]
 
 
 def overruled(path: str, overrides: Iterable[str] = (), environ: Mapping[str, str] | None = None) -> list[str]:
-    """What somebody wrote into the file, and the environment says otherwise: a line for each. Raises ConfigError.
+    """Return a warning for each non-default setting in the file that the environment overrides. Raises ConfigError.
 
-    Whoever starts the node with `overrides` knows what they say, so these are not named.
+    Options in `overrides` are not reported, since the user set them deliberately.
     """
     environ = os.environ if environ is None else environ
     in_file, in_environment = _from_file(os.path.expanduser(path), environ), _from_environment(environ)
@@ -86,7 +87,7 @@ def overruled(path: str, overrides: Iterable[str] = (), environ: Mapping[str, st
     return sorted(lines)
 
 
-# --- the sources -------------------------------------------------------------------------------------
+# --- sources -------------------------------------------------------------------------------------------
 
 def _from_file(path: str, environ: Mapping[str, str]) -> dict[str, Setting]:
     settings = parse_text(_read(path, "configuration file"), path)
@@ -96,7 +97,7 @@ def _from_file(path: str, environ: Mapping[str, str]) -> dict[str, Setting]:
 
 
 def parse_text(text: str, path: str) -> dict[str, Setting]:
-    """The settings of a configuration file, by `section.key`; `path` is for messages. Raises ConfigError."""
+    """Parse a configuration file into settings by `section.key`. `path` is for messages. Raises ConfigError."""
     return ini.parse(text, path, KNOWN)
 
 
@@ -120,7 +121,7 @@ def _from_overrides(overrides: Iterable[str]) -> dict[str, Setting]:
         name, equals, value = override.partition("=")
         section, dot, key = name.strip().partition(".")
         if not equals or not dot:
-            # The rest is not quoted: without a = it may be a secret.
+            # Do not quote the rest: without an = it may be a secret.
             begin = re.match(rf"(?:{'|'.join(SECTIONS)})\.[a-z_]{{1,30}}|", name.strip())
             raise errors.ConfigError(f"-o {begin[0] if begin else ''}…: write it as -o section.key=value")
         if section not in SECTIONS:
@@ -131,10 +132,10 @@ def _from_overrides(overrides: Iterable[str]) -> dict[str, Setting]:
     return settings
 
 
-# --- values, alone and together ----------------------------------------------------------------------
+# --- validation ----------------------------------------------------------------------------------------
 
 def checked(settings: Mapping[str, Setting], environ: Mapping[str, str]) -> Config:
-    """The settings, and defaults for the others, without what secret files hold. Raises ConfigError."""
+    """Build a validated `Config` from the settings and defaults, without reading secret files. Raises ConfigError."""
     values: dict[str, dict[str, Any]] = {section: {} for section in SECTIONS}
     for row in ROWS.values():
         setting = settings.get(row.name) or Setting(row.default_text(environ), "default")
@@ -214,7 +215,7 @@ def _secrets(config: Config, settings: Mapping[str, Setting], environ: Mapping[s
 
 
 def _find(path: Path, name: str, place: str) -> None:
-    """Raise ConfigError when there is no such file. What was typed is not quoted: it may be the secret itself."""
+    """Raise ConfigError if the file does not exist. The path is not quoted because it may be the secret itself."""
     try:
         path.stat()
     except OSError as error:
@@ -253,5 +254,5 @@ def _refuse_readable(path: str, environ: Mapping[str, str]) -> None:
     """Raise ConfigError when group or others may read a file that holds a secret."""
     credentials = environ.get("CREDENTIALS_DIRECTORY")
     if credentials and os.path.dirname(os.path.abspath(path)) == os.path.abspath(credentials):
-        return  # systemd grants the service access by an ACL, whose mask looks like the group's right to read
+        return  # systemd grants access through an ACL, whose mask looks like group read permission.
     require_private(path, "a secret")

@@ -1,9 +1,9 @@
-"""The one table of options: what can be configured, with its kind, default and meaning.
+"""The table of all configuration options, with their types, defaults and help texts.
 
-Parser, `--print-config`, conf/node.ini, docs/CONFIGURATION.md and the type checker all read these classes. A new
-option is one field here and the code that reads it; an option that nobody reads is a lie.
+The parser, `--print-config`, conf/node.ini, docs/CONFIGURATION.md and the type checker all use these classes. A new
+option needs one field here and the code that reads it; do not add one that nothing reads.
 
-Durations are seconds (float), sizes bytes (int); a path that is not set is None, another text that is not set "".
+Durations are seconds (float) and sizes are bytes (int). An unset path is None, and any other unset string is "".
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ class HostDefault(NamedTuple):
 
 
 def default_data_dir(environ: Mapping[str, str]) -> str:
-    """Where a node keeps everything when nothing else is said (XDG Base Directory Specification)."""
+    """Return the default data directory, following the XDG Base Directory Specification."""
     base = environ.get("XDG_DATA_HOME", "")
-    # The specification: a relative path there is invalid and has to be ignored.
+    # The specification requires ignoring a relative path.
     return os.path.join(base if os.path.isabs(base) else os.path.expanduser("~/.local/share"), "p2pfs")
 
 
@@ -109,7 +109,7 @@ class Node:
         """Memory for blocks in flight. More lets more transfers run at once; requests wait when it is used up. The
         process needs about 60 MiB beside it.""",
     )
-    # On two cores 4, 8 and 16 are alike; 3 cost a tenth of the speed.
+    # On two cores, 4, 8 and 16 threads perform alike; 3 are a tenth slower.
     disk_threads: int = _option(
         kinds.integer(1, 128), "8",
         """Threads that read, hash and write blocks. 8 suit two to four cores with an SSD; more help arrays of disks,
@@ -364,15 +364,15 @@ class Config:
     s3: S3 = dataclasses.field(default_factory=S3)
     log: Log = dataclasses.field(default_factory=Log)
     secrets: tuple[Secret, ...] = ()
-    """The cluster secrets that are accepted, from `secret` or `secret_file`; the first is ours. None: no secret."""
+    """The accepted cluster secrets from `secret` or `secret_file`, if any. This node uses the first."""
 
     @property
     def control_path(self) -> Path:
-        """The control socket's path."""
+        """The control socket's path: `node.control`, or control.sock in the data directory."""
         return self.node.control or self.node.data_dir / "control.sock"
 
     def value(self, row: Row) -> Any:
-        """The value of one row of `ROWS`."""
+        """Return the value of an option in `ROWS`."""
         return getattr(getattr(self, row.section), row.key)
 
 
@@ -399,11 +399,11 @@ class Row:
 
     @property
     def is_secret(self) -> bool:
-        """True when no message may show its value."""
+        """Whether the value must be hidden from messages."""
         return self.kind is kinds.SECRET
 
     def default_text(self, environ: Mapping[str, str]) -> str:
-        """The default as it would stand in a file."""
+        """Return the default as it would be written in a file."""
         return self.default if isinstance(self.default, str) else self.default.compute(environ)
 
 
@@ -423,4 +423,4 @@ SHARED = (
     "cluster.replicas", "cluster.write_quorum", "cluster.tombstone_life", "storage.hash", "storage.chunker",
     "storage.gc_grace", "repair.probe_interval", "repair.probe_timeout", "repair.suspicion_min",
 )
-"""Options that all nodes of a cluster should have alike: one that joins takes them over."""
+"""Options that should be equal on all nodes of a cluster. A joining node copies them."""

@@ -1,4 +1,4 @@
-"""The option table as text: the INI of `--print-config`, and docs/CONFIGURATION.md."""
+"""Renders the option table as the INI of `--print-config` and as docs/CONFIGURATION.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SAID_ONCE = (
     kinds.PATH_ALLOWED, f"; {units.SIZE_ALLOWED}", f"; {units.DURATION_ALLOWED}", "a whole number from ",
     "a number from ", " or [IPv6]:PORT", "; port 0 lets the system choose", "0 and more",
 )
-"""What the page says at its top, not for each option."""
+"""Text that the page states once at the top instead of for each option."""
 HEAD = """\
 # p2pfs node configuration: every option with its meaning and its value.
 #
@@ -31,9 +31,10 @@ HEAD = """\
 
 
 def to_ini(config: Config | None = None) -> str:
-    """A valid INI of these values; without a config, of the defaults, equal on all machines.
+    """Render `config` as a valid INI file, or without it the defaults, identically on every machine.
 
-    What depends on the machine, and secrets, are comments. Read again it gives the same config, secrets apart.
+    Machine-dependent defaults and secrets are commented out. Loading the output gives the same configuration, apart
+    from secrets.
     """
     parts = [HEAD]
     for section, cls in SECTIONS.items():
@@ -65,7 +66,7 @@ def _default(row: Row) -> str:
 
 
 def _allowed(row: Row) -> str:
-    """Without what the page says once."""
+    """Return an option's allowed values without the text in SAID_ONCE."""
     allowed = row.kind.allowed
     for text in SAID_ONCE:
         allowed = allowed.replace(text, "")
@@ -81,7 +82,7 @@ def _values(row: Row) -> Iterator[str]:
 
 
 def to_markdown() -> str:
-    """docs/CONFIGURATION.md."""
+    """Render docs/CONFIGURATION.md."""
     return "\n".join(textwrap.fill(part, PAGE_WIDTH, break_on_hyphens=False) + "\n" for part in _markdown())
 
 

@@ -1,1 +1,1 @@
-"""Pure rules: values in, values out. No socket, file, clock, thread, chance or gevent (tests/test_layers.py)."""
+"""Pure logic and formats, with no sockets, files, clocks, threads, randomness or gevent (tests/test_layers.py)."""

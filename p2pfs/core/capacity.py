@@ -1,4 +1,4 @@
-"""How much more a cluster can take."""
+"""Estimates how much more data a cluster can store."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from p2pfs.core.protocol.wire import MAX_BLOCK
 
 
 def fits(free_bytes: Iterable[int], copies: int) -> int:
-    """Bytes of content that members with so much room can still keep, in so many copies on different ones.
+    """Return the bytes of content that fit in this free space with `copies` replicas on distinct members.
 
-    The largest members may have more room than others can match: whatever n of them hold, the rest takes copies - n.
+    The largest members may have space that cannot be used: whatever n of them hold, the others must hold the remaining
+    copies - n replicas.
     """
     free = sorted((max(0, room) for room in free_bytes), reverse=True)
     if len(free) < copies:
@@ -19,5 +20,5 @@ def fits(free_bytes: Iterable[int], copies: int) -> int:
 
 
 def copies_of_stores(free_bytes: Iterable[int], wanted: int, quorum: int) -> int:
-    """The replicas that a store gets now: it does with fewer than `wanted`, but fails with fewer than `quorum`."""
+    """Return the replicas that a write gets now. It accepts fewer than `wanted`, but fails with fewer than `quorum`."""
     return max(quorum, min(wanted, sum(room >= MAX_BLOCK for room in free_bytes)))

@@ -1,7 +1,8 @@
-"""Lines of a .gitignore and what they leave out, by pathspec's patterns.
+"""Matches paths against .gitignore patterns, using pathspec.
 
-Each line is asked about the entry itself, as git does. pathspec's own verdict on a path also counts what its parents
-match, and then `build` and `!build/` take back more than they do for git; who walks a tree never enters those anyway.
+Each pattern is matched against the entry itself, as in git. pathspec's own result also counts matches on parent
+directories, so `build` followed by `!build/` would re-include more than git does. A tree walk never enters excluded
+directories anyway.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import NamedTuple
 from p2pfs import errors
 
 INSIDE = "ps_d"
-"""Of pathspec's expressions: the group that matched when it was a parent that fits."""
+"""The group in pathspec's regular expressions that is set when a parent directory matched."""
 
 
 class _Line(NamedTuple):
@@ -23,11 +24,11 @@ class _Line(NamedTuple):
 
 
 class Patterns:
-    """The lines of one file, or of a command line; the last that fits decides."""
+    """The patterns of one file or command line. The last match wins."""
 
     def __init__(self, lines: Iterable[str], where: str) -> None:
-        """`where` they stand, for messages. Raises UsageError for a line that can mean nothing."""
-        from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern  # here, as few stores need it
+        """`where` names the source in error messages. Raises UsageError for an invalid pattern."""
+        from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern  # imported lazily: few uploads need it
 
         self._lines: list[_Line] = []
         for number, line in enumerate(lines, 1):
@@ -41,7 +42,9 @@ class Patterns:
         self._lines.reverse()
 
     def leaves_out(self, path: str, is_folder: bool) -> bool | None:
-        """Is an entry left out? None: no line is about it. `path`: from the folder that the lines are for."""
+        """Return whether an entry is excluded, or None if no pattern matches. `path` is relative to the patterns'
+        directory.
+        """
         for line in self._lines:
             if is_folder or not line.is_for_folders:
                 found = line.expression.search(path)
@@ -51,24 +54,24 @@ class Patterns:
 
 
 class Rules(NamedTuple):
-    """All patterns that hold in a folder, with how many characters of an entry's path are before what they see."""
+    """All patterns that apply in a directory, each with the length of the path prefix to strip before matching."""
 
     given: tuple[tuple[Patterns, int], ...] = ()
-    """By the user for this time; they outrank what is in the tree."""
+    """Patterns from the caller, which override those in the tree."""
     found: tuple[tuple[Patterns, int], ...] = ()
-    """In the tree, the innermost first: it outranks the others."""
+    """Patterns from the tree, innermost first. The innermost match wins."""
 
     @classmethod
     def given_at(cls, folder: bytes, patterns: Iterable[Patterns]) -> Rules:
-        """Patterns of the user's for all that is in a folder, the first outranks the others."""
+        """Create rules from the caller's patterns, relative to `folder`. Earlier ones win."""
         return cls(tuple((one, _start(folder)) for one in patterns))
 
     def inside(self, folder: bytes, patterns: Patterns) -> Rules:
-        """Those that hold in a folder that has patterns of its own."""
+        """Return the rules for a subdirectory that has its own patterns."""
         return self._replace(found=((patterns, _start(folder)), *self.found))
 
     def leave_out(self, path: bytes, is_folder: bool) -> bool:
-        """Is an entry left out?"""
+        """Return whether an entry is excluded."""
         if not self.given and not self.found:
             return False
         text = _text(path)

@@ -1,4 +1,4 @@
-"""What the audits of all nodes found, added up, and what that means: the verdict of `status`."""
+"""Combines the audit results of all nodes into the cluster health that `status` reports."""
 
 from __future__ import annotations
 
@@ -11,43 +11,45 @@ from p2pfs.units import format_duration, format_size
 
 _MAX_COUNT = 2**63 - 1
 VERDICTS = ("healthy", "degraded", "at-risk", "lost")
-"""From best to worst."""
+"""Ordered from best to worst."""
 MAX_PROBLEMS = 32
-"""That one node reports."""
+"""Limit on the problems that one node reports."""
 MAX_PROBLEM_CHARS = 1000
 
 
 class Figures(NamedTuple):
-    """What one node's audit found. Blocks that it is in charge of, by their reachable copies:"""
+    """One node's audit result: the blocks that it is responsible for counting, by their reachable replicas."""
 
     live_blocks: int = 0
     live_bytes: int = 0
     below_blocks: int = 0
-    """Fewer copies than wanted; the three kinds that follow are among them."""
+    """Under-replicated blocks. They include the single, silent and lost ones."""
     below_bytes: int = 0
     single_blocks: int = 0
-    """Exactly one copy, and more are wanted."""
+    """Blocks with exactly one replica that should have more."""
     single_bytes: int = 0
     silent_blocks: int = 0
-    """No copy, but somebody is away or did not answer."""
+    """Blocks with no known replica while some member is down or did not respond."""
     silent_bytes: int = 0
     lost_blocks: int = 0
-    """No copy, and everybody was asked."""
+    """Blocks with no replica although every member responded."""
     lost_bytes: int = 0
     missing_blocks: int = 0
-    """Blocks that this node should hold, does not, and is going to fetch."""
+    """Blocks that this node should hold but lacks, and will fetch."""
     missing_bytes: int = 0
     displaced_blocks: int = 0
-    """Blocks that this node should hold and has no room for, not among the missing ones: other ranks hold them."""
+    """Blocks that this node should hold but has no space for. Lower-ranked nodes hold them; they do not count as
+    missing.
+    """
     displaced_bytes: int = 0
 
     def to_wire(self) -> dict[str, int]:
-        """A JSON object."""
+        """Encode as a JSON object."""
         return self._asdict()
 
     @classmethod
     def from_wire(cls, value: object) -> Figures:
-        """Check a parsed JSON value. Fields that are not known here are ignored. Raises ProtocolError."""
+        """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("the figures of an audit are no object")
         return cls(**{field: _count(field, value) for field in cls._fields})
@@ -61,31 +63,31 @@ def _count(field: str, value: dict[str, Any]) -> int:
 
 
 def total(figures: Iterable[Figures]) -> Figures:
-    """All of them added up."""
+    """Sum the figures field by field."""
     return Figures(*map(sum, zip(Figures(), *figures, strict=True)))
 
 
 class Away(NamedTuple):
-    """A member that is dead and not forgotten."""
+    """A member that is dead and not forgotten, or whose disk has failed."""
 
     name: str
     left_s: float
-    """Seconds until others take over its shards; 0 or less: they have."""
+    """Seconds until other nodes take over its shards; 0 or less if they have."""
     fault: str = ""
-    """It answers, and its disk takes nothing: why."""
+    """Why its disk rejects writes, if the member itself still responds."""
 
 
 class Closed(NamedTuple):
-    """A member that others cannot connect to, though it connects to them: a firewall or a router is between."""
+    """A member that can connect to others but accepts no connections from them, as behind a firewall or NAT."""
 
     inside: str
     outside: str
-    """Names of who cannot reach it."""
+    """Names of the members that cannot reach it."""
     address: str
 
     @property
     def text(self) -> str:
-        """What is wrong and what to do."""
+        """The problem and its remedy, for the operator."""
         return (
             f"{self.inside} reaches {self.outside}, and cannot be reached at {self.address}: open that port to "
             "all members, or set [node] advertise there to an address that is open"
@@ -93,16 +95,16 @@ class Closed(NamedTuple):
 
 
 class Problem(NamedTuple):
-    """A fault that one node knows of, and that makes the cluster unhealthy."""
+    """A fault reported by one node that makes the cluster unhealthy."""
 
     verdict: str
     """`degraded`, `at-risk` or `lost`, as in `Health`."""
     text: str
-    """What is wrong and what to do. It names the nodes concerned, so that any node can show it."""
+    """The problem and its remedy. It names the affected nodes, so that any node can show it."""
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
-    """Each text once, with the worst verdict that any node gave it."""
+    """Sort by severity and deduplicate by text, keeping the worst verdict."""
     unique: dict[str, Problem] = {}
     for problem in sorted(problems, key=lambda it: -VERDICTS.index(it.verdict)):
         unique.setdefault(problem.text, problem)
@@ -110,7 +112,7 @@ def worst_first(problems: Iterable[Problem]) -> list[Problem]:
 
 
 def bounded(problems: Iterable[Problem]) -> list[Problem]:
-    """The worst of them, cut to what an answer to HEALTH may hold, each one line of printable text."""
+    """Return the worst problems that fit in a HEALTH response, each as one line of printable text."""
     return worst_first(
         Problem(it.verdict, "".join(c if c.isprintable() else " " for c in it.text[:MAX_PROBLEM_CHARS]))
         for it in problems
@@ -118,7 +120,8 @@ def bounded(problems: Iterable[Problem]) -> list[Problem]:
 
 
 def problems_from_wire(value: object) -> list[Problem]:
-    """Check a parsed JSON value. A verdict of a later version counts as `degraded`. Raises ProtocolError."""
+    """Validate a parsed JSON value. An unknown verdict from a later version counts as `degraded`. Raises ProtocolError.
+    """
     if not isinstance(value, list) or len(value) > MAX_PROBLEMS:
         raise errors.ProtocolError(f"an answer to HEALTH lists at most {MAX_PROBLEMS} problems")
     if not all(isinstance(row, dict) and all(type(row.get(key)) is str for key in Problem._fields) for row in value):
@@ -129,17 +132,18 @@ def problems_from_wire(value: object) -> list[Problem]:
 
 
 class Health(NamedTuple):
-    """How the cluster is."""
+    """The overall health of the cluster."""
 
     verdict: str
-    """`lost`: some blocks are nowhere. `at-risk`: some have one copy that can be reached, or none. `degraded`: some
-    have fewer than wanted, or somebody is away. `healthy`: none of these. A `Problem` of any node lowers it."""
+    """`lost` if some blocks have no replica; `at-risk` if some have at most one reachable replica; `degraded` if some
+    are under-replicated or a member is down; otherwise `healthy`. Any node's `Problem` can lower it.
+    """
     reasons: tuple[str, ...]
-    """For the operator, the gravest first: what is wrong, how much of it, until when, what to do."""
+    """Explanations for the operator, most severe first: the problem, its extent, its duration and the remedy."""
     left_bytes: int
-    """What has to be copied or moved still."""
+    """Bytes that remain to be copied or moved."""
     time_to_go_s: float | None
-    """Until that is done, if nothing else happens; None when it cannot be known."""
+    """Estimated time until that is done if nothing else changes; None if unknown."""
 
 
 def judge(
@@ -147,14 +151,16 @@ def judge(
     is_current: bool, unaudited: Sequence[str] = (), closed: Sequence[Closed] = (), problems: Sequence[Problem] = (),
     shortage: Shortage | None = None, full: Sequence[str] = (),
 ) -> Health:
-    """What the figures mean.
+    """Derive the cluster's health from the nodes' reports.
 
-    `figures`: of every node that answered, by its name. `silent`: names of those that live and did not answer.
-    `replicas` copies are configured, `wanted` of them are possible. `rate`: bytes a second that each node fetches at
-    most. `is_current`: the audits have seen the last change of members and pins. `unaudited`: names of those whose
-    audit was not through yet since they started, so that they know of nothing. `closed`: ways that are open in one
-    direction only. `problems`: of all nodes that answered. With a `shortage`, missing replicas are not counted
-    as work to do. `full`: names of the nodes that have no room for a block.
+    - `figures` and `problems` come from the nodes that responded; `figures` is keyed by name.
+    - `silent` names live nodes that did not respond, `unaudited` those that have not finished an audit since they
+      started, and `full` those without space for a block.
+    - `replicas` is the configured replication factor, and `wanted` the achievable one.
+    - `rate` is each node's repair limit in bytes per second.
+    - `is_current` says that the audits reflect the latest change of members and pins.
+    - `closed` lists one-way connectivity failures.
+    - With a `shortage`, missing replicas do not count as pending work.
     """
     sums = total(figures.values())
     left_bytes = max(sums.below_bytes, sums.missing_bytes)
@@ -184,7 +190,7 @@ def _verdict(sums: Figures, unknown: Sequence[object]) -> str:
         return "lost"
     if sums.silent_blocks or sums.single_blocks:
         return "at-risk"
-    # Missing blocks alone only move: enough copies are elsewhere until they are here.
+    # Missing blocks alone are only rebalancing: enough replicas exist elsewhere until they arrive.
     return "degraded" if sums.below_blocks or unknown else "healthy"
 
 
@@ -192,10 +198,11 @@ def against_stopping(
     only_here_blocks: int, only_here_bytes: int, unreadable: int, has_pins_elsewhere: bool, others: int, quorum: int,
     away: Sequence[str],
 ) -> tuple[list[str], list[str]]:
-    """What speaks against switching a node off now, and what it means all the same while it is off.
+    """Return the reasons not to stop a node now, and remarks on the effects of stopping it.
 
-    `only_here`: what no other member has. `unreadable`: roots of which it is not known what they want. `others`: other
-    members that can take blocks. `quorum`: how many nodes a store needs. `away`: names of those that are dead.
+    `only_here_*` count the blocks that no other member has, and `unreadable` the roots whose blocks cannot be
+    enumerated. `others` is the number of other members that can accept blocks, `quorum` the write quorum, and `away`
+    the names of dead members.
     """
     reasons, remarks = [], []
     if only_here_blocks:
@@ -222,13 +229,13 @@ def _time_to_go_s(
         return max(one.missing_bytes for one in figures.values()) / rate
     if not sums.below_blocks:
         return 0.0
-    # Nobody fetches yet: the shards of who is away have to be taken over first, and by all alike, as far as is known.
+    # Repair has not started: it waits for the takeover of a dead member's shards, assumed to be spread evenly.
     waits = [one.left_s for one in away if one.left_s > 0]
     return min(waits, default=0.0) + sums.below_bytes / max(1, len(figures)) / rate
 
 
 def of_blocks(sums: Figures, absent: Sequence[str]) -> Iterable[Problem]:
-    """What the figures say is wrong with blocks. `absent`: names of the members that are away or did not answer."""
+    """Yield the block problems in the figures. `absent` names the members that are down or did not respond."""
     if sums.lost_blocks:
         lost = _are(sums.lost_blocks, sums.lost_bytes)
         yield Problem("lost", f"{lost} on no member; store the files again that have them")

@@ -1,4 +1,4 @@
-"""Too few nodes are left for the replicas that are wanted, so no repair can help."""
+"""Detects that too few nodes are available for the replication factor, which repair cannot fix."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ _NEXT = {1: "a second", 2: "a third", 3: "a fourth", 4: "a fifth"}
 
 
 class Shortage(NamedTuple):
-    """`available` nodes can hold a replica, and `replicas` are wanted."""
+    """Only `available` nodes can hold a replica, but `replicas` are required."""
 
     available: int
     replicas: int
     away: tuple[str, ...]
-    """Names of the members that would hold the others."""
+    """Names of the unavailable members."""
 
     @property
     def text(self) -> str:
-        """What is wrong and what to do."""
+        """The problem and its remedy, for the operator."""
         return (
             f"{self.available} of {self.replicas} replicas, and no node for {_NEXT.get(self.available, 'another')}: "
             f"bring back {', '.join(self.away)}, or add a node"
@@ -28,12 +28,12 @@ class Shortage(NamedTuple):
 
     @property
     def has_takeover(self) -> bool:
-        """Do the nodes that are left get more shards after `out_after`? Not if each owns all of them already."""
+        """Whether the remaining nodes gain shards after `out_after`. They do not if each already owns every shard."""
         return self.available + len(self.away) > self.replicas
 
 
 def find_shortage(members: Iterable[Member], silent: Container[str], replicas: int) -> Shortage | None:
-    """None if enough members are left, or the cluster is merely small. `silent`: ids that did not answer just now."""
+    """Return None if enough members are available or the cluster is merely small. `silent` ids did not respond."""
     holders = [member for member in members if not member.drains]
     away = sorted(it.name for it in holders if not it.is_reachable or it.fault or it.id in silent)
     available = len(holders) - len(away)

@@ -1,6 +1,6 @@
-"""What a node tells of itself for a picture: the shards by their copies, and the traffic of the last hour.
+"""Statistics for the dashboard: each shard's replication state, and client traffic over the last hour.
 
-Both are small, are checked when they come from another member, and add up to those of a cluster.
+Both are small, are validated when they come from another member, and can be aggregated over the cluster.
 """
 
 from __future__ import annotations
@@ -16,17 +16,19 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 
 UNKNOWN, EMPTY, WHOLE, BELOW, SINGLE, SILENT, LOST = "0123456"
-"""A shard is as its worst block is, and the larger character is the worse. Unknown: nobody who answered counts it."""
+"""Shard states, from best to worst. A shard has the state of its worst block, or UNKNOWN if no responding node counts
+it.
+"""
 _SHARDS = re.compile(rb"[0-6]{%d}" % SHARDS)
 
 STEP_S = 10
 STEPS = 360
 MOST = 1 << 53
-"""What a browser can count."""
+"""The limit of exact integers in JavaScript."""
 
 
 def state_of(figures: Figures) -> str:
-    """What the figures of some blocks say about their shard."""
+    """Return a shard's state from the audit counts of its blocks."""
     if figures.lost_blocks:
         return LOST
     if figures.silent_blocks:
@@ -39,32 +41,32 @@ def state_of(figures: Figures) -> str:
 
 
 def parse_shards(body: bytes) -> str:
-    """Check an answer to SHARDS. Raises ProtocolError."""
+    """Validate a SHARDS response. Raises ProtocolError."""
     if not _SHARDS.fullmatch(body):
         raise errors.ProtocolError(f"an answer to SHARDS is {SHARDS} digits from 0 to 6")
     return body.decode("ascii")
 
 
 def worst(maps: Iterable[str]) -> str:
-    """One map for all: two members may both count a shard while they do not agree yet on who is there."""
+    """Merge shard maps by worst state. Two members may count the same shard while their membership views differ."""
     return "".join(map(max, zip(UNKNOWN * SHARDS, *maps, strict=True)))
 
 
 class Traffic(NamedTuple):
-    """What clients did in some seconds."""
+    """Client traffic during one time step."""
 
     stored_bytes: int = 0
     read_bytes: int = 0
     requests: int = 0
-    """Answered ones that store or read content."""
+    """Completed requests that store or read content."""
     reads: int = 0
-    """Blocks that were read for them."""
+    """Blocks read for those requests."""
     read_ms: int = 0
-    """How long they waited for these, all added up."""
+    """Total time spent waiting for those blocks."""
 
 
 def parse_traffic(body: bytes) -> list[Traffic]:
-    """Check an answer to TRAFFIC. Raises ProtocolError."""
+    """Validate and decode a TRAFFIC response. Raises ProtocolError."""
     rows = wire.parse_json(body, dict).get("steps")
     if not isinstance(rows, list) or len(rows) > STEPS:
         raise errors.ProtocolError(f"an answer to TRAFFIC has at most {STEPS} steps")
@@ -79,12 +81,12 @@ def _step(row: object) -> Traffic:
 
 
 def traffic_to_wire(steps: Iterable[Traffic]) -> bytes:
-    """The answer to TRAFFIC."""
+    """Encode a TRAFFIC response."""
     return wire.dump_json({"step_s": STEP_S, "steps": [list(step) for step in steps]})
 
 
 def add_up(hours: Iterable[list[Traffic]]) -> list[Traffic]:
-    """The traffic of all; each list ends now."""
+    """Sum the traffic series of several nodes, aligned at their last step."""
     sums = [
         Traffic(*(min(MOST - 1, sum(values)) for values in zip(*steps, strict=True)))
         for steps in itertools.zip_longest(*(reversed(hour) for hour in hours), fillvalue=Traffic())

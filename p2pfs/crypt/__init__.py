@@ -1,9 +1,10 @@
-"""Encryption in the client: formats and keys, as values in and values out. docs/ENCRYPTION.md is the normative text.
+"""Client-side encryption formats and key derivation, without I/O. docs/ENCRYPTION.md is normative.
 
-segments   one encrypted stream (Tink's AES256_GCM_HKDF_1MB), segment by segment
-keys       where a stream's key comes from: the link, a key file, a passphrase, the content
-links      `p2pfs:CID/path#k=...`, which names what is stored and says where its key is
-index      names and structure of an encrypted directory
+    segments    an encrypted stream (Tink's AES256_GCM_HKDF_1MB), segment by segment
+    keys        key derivation from a key file, a passphrase or the content
+    links       `p2pfs:CID/path#k=...`, which names encrypted content and says where its key is
+    index       the names and structure of an encrypted directory
+    attributes  the modes and times of an encrypted directory
 """
 
 from __future__ import annotations
@@ -11,18 +12,18 @@ from __future__ import annotations
 import re
 
 SCHEME = "p2pfs:"
-"""How a link begins."""
+"""The prefix of a link."""
 AROUND = " \t\r\n\"'`<>()[].,;\ufeff\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"
-"""What a link may be pasted with; it begins and ends with none of these."""
+"""Characters that may surround a pasted link. A link never begins or ends with one."""
 
 _KEY = re.compile(r"\s*k=[\w-]{32}", re.ASCII)
-"""How a fragment begins that is the key itself, or most of one: 32 bytes are 43 characters in base64url."""
+"""Matches a fragment that contains all or most of a key, whose 32 bytes are 43 characters in base64url."""
 
 
 def is_link(ref: object) -> bool:
-    """True for what is meant as a link to something encrypted: also where it lost its beginning or some of its end.
+    """Return whether `ref` looks like a link to encrypted content, even with its start or part of its end missing.
 
-    No node must be asked about such a one: it has the key in it.
+    Such a REF may contain the key and must never be sent to a node.
     """
     if not isinstance(ref, str):
         return False
@@ -30,5 +31,5 @@ def is_link(ref: object) -> bool:
 
 
 def without_key(ref: str) -> str:
-    """A REF as it may be shown and told."""
+    """Strip a link's fragment, so that the REF is safe to display or send."""
     return ref.rpartition("#")[0] if is_link(ref) and "#" in ref else ref

@@ -1,9 +1,10 @@
-"""Modes and times of an encrypted directory, beside its index, for clients that know of them: JSON lines.
+"""The modes and modification times of an encrypted directory, as JSON lines stored next to its index.
 
     {"p2pfs": "attributes", "version": 1}
-    [MODE, SECONDS, NANOSECONDS]        of the root, then of each row of the index but the ends, in their order
+    [MODE, SECONDS, NANOSECONDS]        for the root, then for each index row other than "end", in order
 
-MODE is null for a symbolic link. The root holds it sealed as any file is, with a key made of the root's.
+MODE is null for a symbolic link. The stream is encrypted like any file, with a key derived from the root's. Clients
+that do not know it ignore it.
 """
 
 from __future__ import annotations
@@ -18,39 +19,39 @@ from p2pfs.crypt.index import Row
 from p2pfs.crypt.segments import KEY_BYTES, hkdf
 
 NAME = "attributes"
-"""Under which the root holds it."""
+"""The stream's name in the root directory."""
 MAX_LINE_BYTES = 100
 _HEAD = b'{"p2pfs":"attributes","version":1}\n'
 _NO_MODE = -1
 
 
 class Attributes(NamedTuple):
-    """Of one entry, as `mode` and `mtime` of a plain one."""
+    """One entry's `mode` and `mtime`, as for an unencrypted entry."""
 
     mode: int | None
     mtime: tuple[int, int]
 
 
 def key_of(root_key: bytes) -> bytes:
-    """The key of the stream, which is no other's."""
+    """Derive the key that is used only for the attributes stream."""
     return hkdf(root_key, KEY_BYTES, b"", b"p2pfs 1 attributes")
 
 
 def head_line() -> bytes:
-    """The first line."""
+    """Return the header line."""
     return _HEAD
 
 
 def line(mode: int | None, seconds: int, nanoseconds: int) -> bytes:
-    """The line of an entry."""
+    """Encode one entry's attributes."""
     return json.dumps([mode, seconds, nanoseconds], separators=(",", ":")).encode("ascii") + b"\n"
 
 
 class Kept:
-    """What was read, in 24 bytes an entry."""
+    """A parsed attributes stream, held in 24 bytes per entry."""
 
     def __init__(self, pieces: Iterable[bytes | memoryview]) -> None:
-        """Raises Malformed for what is no such stream."""
+        """Parse the decrypted stream. Raises Malformed if it is invalid."""
         self._numbers = array("q")
         rest, is_first = b"", True
         for piece in pieces:
@@ -71,14 +72,14 @@ class Kept:
         return len(self._numbers) // 3
 
     def __getitem__(self, number: int) -> Attributes:
-        """0 is the root's. Raises Malformed for one that is not there."""
+        """Return an entry's attributes; entry 0 is the root. Raises Malformed if there is no such entry."""
         if not 0 <= number < len(self):
             raise errors.Malformed("an encrypted directory has more entries than attributes")
         mode, seconds, nanoseconds = self._numbers[3 * number : 3 * number + 3]
         return Attributes(None if mode == _NO_MODE else mode, (seconds, nanoseconds))
 
     def beside(self, rows: Iterable[Row]) -> Iterator[tuple[Row, Attributes | None]]:
-        """All rows of the index, from its first on, with what is kept of each; an end has none."""
+        """Pair all index rows, starting with the first, with their attributes. A "leave" row has None."""
         number = 0
         for row in rows:
             number += row.kind != "leave"

@@ -1,12 +1,12 @@
 """The index of an encrypted directory: names, structure, sizes and keys, as JSON lines.
 
     {"p2pfs": "index", "version": 1}
-    {"dir": NAME}                               what follows is in it, up to
-    {"end": true}
-    {"file": NAME, "size": N, "key": BASE64}    its bytes are the sealed stream of the next number, from 0
+    {"dir": NAME}                               starts a directory
+    {"end": true}                               ends it
+    {"file": NAME, "size": N, "key": BASE64}    its content is the next encrypted stream, numbered from 0
     {"link": NAME, "target": TEXT}
 
-The root itself has no line. Names are UTF-8; bytes of a target that are not travel as lone surrogates.
+The root itself has no line. Names are UTF-8. Non-UTF-8 bytes in a link target are encoded as lone surrogates.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from p2pfs.core.ipld.directory import MAX_TARGET_BYTES, check_name
 from p2pfs.crypt.segments import KEY_BYTES, Cipher
 
 CONTEXT = b"p2pfs 1 index"
-"""Of the index's stream: no file passes for an index, and no index for a file."""
+"""The associated data of the index stream, so that a file and an index cannot be substituted for each other."""
 NAME = "index"
-"""Under which the root holds it."""
+"""The index's name in the root directory."""
 GROUP = 1024
-"""Sealed files in one folder of the root."""
+"""Number of encrypted files per subdirectory of the root."""
 MAX_DEPTH = 256
 MAX_LINE_BYTES = 64 * 1024
-"""A target of 4096 bytes, escaped, and some."""
+"""Enough for an escaped link target of 4096 bytes."""
 MAX_SIZE = 2**53
 _HEAD: dict[str, Any] = {"p2pfs": "index", "version": 1}
 _SHAPES = {
@@ -39,14 +39,14 @@ _SHAPES = {
 
 
 class IndexCipher(Cipher):
-    """Seals and opens an index, by pycryptodome; files, of which there is much more, are OpenSSL's."""
+    """Encrypts and decrypts an index with pycryptodome. File content, which is much larger, uses OpenSSL."""
 
     def __init__(self, key: bytes, header: bytes) -> None:
-        """Raises Corrupt for a wrong header."""
+        """Raises Corrupt for an invalid header."""
         super().__init__(key, header, CONTEXT)
 
     def _encrypt(self, nonce: bytes, plain: bytes | memoryview, out: memoryview) -> bytes:
-        from Crypto.Cipher import AES  # only directories need it
+        from Crypto.Cipher import AES  # imported lazily: only directories need it
 
         cipher = AES.new(self._key, AES.MODE_GCM, nonce=nonce)
         cipher.encrypt(plain, output=out[: len(plain)])
@@ -64,7 +64,7 @@ class IndexCipher(Cipher):
 
 
 class Row(NamedTuple):
-    """A line of the index; "enter" and "leave" stand around what is in a directory."""
+    """A line of the index. "enter" and "leave" rows enclose a directory's entries."""
 
     kind: Literal["enter", "file", "symlink", "leave"]
     name: str = ""
@@ -72,29 +72,29 @@ class Row(NamedTuple):
     key: bytes = b""
     target: str = ""
     number: int = -1
-    """Of a file: its sealed stream is `place(number)` below the root."""
+    """A file's number. Its encrypted stream is at `place(number)` below the root."""
     mode: int | None = None
-    """This and `mtime` are not in the index, but beside it: `attributes`."""
+    """This and `mtime` come from the `attributes` stream, not from the index."""
     mtime: tuple[int, int] | None = None
 
     @property
     def type(self) -> str:
-        """As directories call it."""
+        """The entry's type as named in directory listings."""
         return "directory" if self.kind == "enter" else self.kind
 
 
 def place(number: int) -> str:
-    """Where the root holds the sealed stream of a file."""
+    """Return the path of a file's encrypted stream below the root."""
     return f"{number // GROUP}/{number % GROUP}"
 
 
 def head_line() -> bytes:
-    """The first line."""
+    """Return the header line."""
     return _line(_HEAD)
 
 
 def row_line(row: Row) -> bytes:
-    """The line of a row."""
+    """Encode a row as one line."""
     if row.kind == "enter":
         return _line({"dir": row.name})
     if row.kind == "leave":
@@ -109,9 +109,9 @@ def _line(row: dict[str, Any]) -> bytes:
 
 
 def read_rows(pieces: Iterable[bytes]) -> Iterator[Row]:
-    """The rows of an index that comes in pieces, numbered. Raises Malformed for anything that is none.
+    """Parse an index from chunks of bytes, and yield its rows with the files numbered. Raises Malformed.
 
-    Whoever has the key may have written it: names are checked here as those of any stranger's directory.
+    Anyone with the key could have written it, so names are validated as in any untrusted directory.
     """
     depth = number = 0
     lines = _lines(pieces)
@@ -173,7 +173,7 @@ def _row(row: dict[str, Any]) -> Row:
             raise ValueError("a key")
         return Row("file", name, row["size"], key)
     except (KeyError, ValueError, binascii.Error, errors.UsageError) as error:
-        # What the line says stays inside: it may be a key.
+        # Do not quote the line: it may contain a key.
         reason = str(error) if isinstance(error, errors.UsageError) else "it is no line that this version knows"
         raise errors.Malformed(f"a line of an encrypted directory's index: {reason}") from None
 
@@ -193,7 +193,7 @@ def _target(value: object) -> str:
 
 
 def find(rows: Iterable[Row], path: tuple[str, ...]) -> Row | None:
-    """The row that a path names; what follows it is in it when it is a directory. None when there is none."""
+    """Return the row at `path`, or None. For a directory, the following rows are its contents."""
     followed = beside = 0
     for row in rows:
         if row.kind == "leave":
@@ -212,7 +212,7 @@ def find(rows: Iterable[Row], path: tuple[str, ...]) -> Row | None:
 
 
 def inside(rows: Iterable[Row]) -> Iterator[tuple[int, Row]]:
-    """(depth, row) of what is in the directory that rows are in now, up to its end; 0 is directly in it."""
+    """Yield (depth, row) for the rest of the current directory. Its direct children have depth 0."""
     depth = 0
     for row in rows:
         if row.kind == "leave":

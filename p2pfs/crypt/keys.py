@@ -1,4 +1,4 @@
-"""Where the key of a sealed root comes from. Each kind gives every root a key of its own."""
+"""Derives the key of an encrypted root from a key file, a passphrase or the content. Each root gets its own key."""
 
 from __future__ import annotations
 
@@ -8,22 +8,22 @@ from p2pfs import errors
 from p2pfs.crypt.segments import HEADER_BYTES, KEY_BYTES, hkdf, new_header
 
 ROOT_SALT_BYTES = 16
-"""What tells the keys apart that one key file or passphrase gives."""
+"""Size of the salt that distinguishes the keys derived from one key file or passphrase."""
 SCRYPT_LOG_N = 17
-"""2^17 blocks of 1 KiB: 128 MiB, and some tenths of a second for each guess."""
+"""2^17 blocks of 1 KiB: each guess costs 128 MiB and a few tenths of a second."""
 SCRYPT_LOG_N_LEAST = 14
 SCRYPT_LOG_N_MOST = 20
-"""A link can make its reader use 1 GiB, no more."""
+"""A link can make its reader allocate at most 1 GiB."""
 SCRYPT_R = 8
 _OF_KEY_FILE = b"p2pfs 1 key file"
 _OF_CONTENT = b"p2pfs 1 content"
 _HEADER_OF_CONTENT = b"p2pfs 1 content header"
 _HEX_KEY = re.compile(rb"(?:\xef\xbb\xbf)?([0-9A-Fa-f]{64})\s*")
-"""As any editor saves it."""
+"""Allows the byte order mark and trailing whitespace that editors add."""
 
 
 def parse_key_file(data: bytes) -> bytes:
-    """The secret in a key file: 32 bytes, or a line of 64 hex digits. Raises UsageError."""
+    """Return the secret in a key file, which has 32 bytes or a line of 64 hex digits. Raises UsageError."""
     if len(data) == KEY_BYTES:
         return data
     if found := _HEX_KEY.fullmatch(data):
@@ -32,15 +32,15 @@ def parse_key_file(data: bytes) -> bytes:
 
 
 def key_of_file(secret: bytes, salt: bytes) -> bytes:
-    """The key of the root with this salt, for whoever has the key file: HKDF-SHA256 (RFC 5869)."""
-    from Crypto.Hash import SHA256  # these take longer to load than a plain command to start
+    """Derive a root's key from a key file's secret and the root's salt with HKDF-SHA256 (RFC 5869)."""
+    from Crypto.Hash import SHA256  # imported lazily: slower to load than a plain command to start
     from Crypto.Protocol.KDF import HKDF
 
     return HKDF(secret, KEY_BYTES, salt, SHA256, context=_OF_KEY_FILE)
 
 
 def key_of_passphrase(passphrase: bytes, salt: bytes, log_n: int) -> bytes:
-    """The key of the root with this salt, by scrypt (RFC 7914) with r = 8, p = 1. Raises UsageError."""
+    """Derive a root's key from a passphrase with scrypt (RFC 7914), r = 8 and p = 1. Raises UsageError."""
     if not SCRYPT_LOG_N_LEAST <= log_n <= SCRYPT_LOG_N_MOST:
         raise errors.UsageError(f"scrypt with 2^{log_n} blocks; {SCRYPT_LOG_N_LEAST} to {SCRYPT_LOG_N_MOST} are taken")
     if not passphrase:
@@ -51,7 +51,7 @@ def key_of_passphrase(passphrase: bytes, salt: bytes, log_n: int) -> bytes:
 
 
 def key_of_content(secret: bytes, digest: bytes) -> bytes:
-    """The key of a file with this content, for whoever has the secret: equal files get equal keys.
+    """Derive a convergent key: with the same secret, equal files get equal keys.
 
     `digest` is the SHA-256 of the SHA-256 digests of the file's segments.
     """
@@ -59,9 +59,9 @@ def key_of_content(secret: bytes, digest: bytes) -> bytes:
 
 
 def header_of_content(key: bytes) -> bytes:
-    """The header of a stream whose key is `key_of_content`.
+    """Derive the header of a stream whose key comes from `key_of_content`.
 
-    It is always the same for one key, and so are the nonces: safe because the key is of one content only, so that no
-    nonce ever seals two different texts.
+    The header, and so the nonces, are deterministic. That is safe because the key belongs to a single content, so no
+    nonce ever encrypts two different plaintexts.
     """
     return new_header(hkdf(key, HEADER_BYTES - 1, b"", _HEADER_OF_CONTENT))

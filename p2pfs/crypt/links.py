@@ -1,10 +1,10 @@
-"""Links: `p2pfs:CID[/path]#FRAGMENT` names something encrypted and says where its key is.
+"""Links of the form `p2pfs:CID[/path]#FRAGMENT`, which name encrypted content and say where its key is.
 
     k=KEY            the key itself
     f=SALT           derived from a key file
     p=LOGN.SALT      derived from a passphrase by scrypt with 2^LOGN blocks
 
-KEY (32 bytes) and SALT (16 bytes) are base64url without padding. What stands before the `#` is all that a node may see.
+KEY (32 bytes) and SALT (16 bytes) are base64url without padding. A node may see only the part before the `#`.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from p2pfs.crypt.keys import ROOT_SALT_BYTES
 from p2pfs.crypt.segments import KEY_BYTES
 
 MAX_CHARS = 128 * 1024
-"""Of a whole link: 256 names of 255 bytes, and some."""
+"""Limit on a link's length: enough for 256 names of 255 bytes."""
 _FRAGMENT = re.compile(r"k=([\w-]+)|f=([\w-]+)|p=([1-9][0-9]?)\.([\w-]+)", re.ASCII)
 
 
 class Link(NamedTuple):
-    """A parsed link. Its text holds the key where `kind` is "link": show `public` instead."""
+    """A parsed link. If `kind` is "link", its string form contains the key, so display `public` instead."""
 
     cid: CID
-    """Of the root."""
+    """The root's CID."""
     path: tuple[str, ...]
     kind: str
-    """Where the key is: "link", "key-file" or "passphrase"."""
+    """The source of the key: "link", "key-file" or "passphrase"."""
     value: bytes
     """The key itself, or the salt to derive it with."""
     log_n: int = 0
-    """Of a passphrase."""
+    """The scrypt cost for a passphrase."""
 
     @classmethod
     def parse(cls, text: str) -> Link:
-        """A link from its text. Raises UsageError, which does not repeat what may be a key."""
+        """Parse a link. Raises UsageError, without quoting anything that may be a key."""
         if len(text) > MAX_CHARS:
             raise errors.UsageError(f"{len(text)} characters are no link")
         text = text.strip(AROUND)
@@ -64,7 +64,7 @@ class Link(NamedTuple):
 
     @property
     def public(self) -> str:
-        """The link without its fragment: for messages."""
+        """The link without its fragment, safe for messages."""
         return SCHEME + "/".join((str(self.cid), *self.path))
 
     def __str__(self) -> str:
@@ -81,7 +81,7 @@ def _decode(text: str, size: int) -> bytes:
         value = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
     except (binascii.Error, ValueError):
         value = b""
-    # Only one spelling: bits left over would make two links of one key.
+    # Accept only the canonical encoding, or unused bits would give one key several links.
     if len(value) != size or base64.urlsafe_b64encode(value).decode("ascii").rstrip("=") != text:
         raise errors.UsageError(f"after the # of a link stand {size} bytes as base64url; it was cut or mistyped")
     return value

@@ -1,12 +1,12 @@
-"""One sealed stream, segment by segment: Tink's streaming AEAD with the key type AES256_GCM_HKDF_1MB, as published.
+"""Encrypts and decrypts a stream segment by segment, in Tink's streaming AEAD format AES256_GCM_HKDF_1MB.
 
     header    length 40, salt (32 bytes), nonce prefix (7 bytes)
-    segments  AES-256-GCM of 1 MiB each with its tag, the header counted to the first; the last may be shorter
+    segments  AES-256-GCM, 1 MiB each including the tag and, in the first, the header; the last may be shorter
     key       HKDF-SHA256(key, salt, info = context), 32 bytes; Tink calls the context "associated data"
-    nonce     nonce prefix, number of the segment (4 bytes, big-endian), 1 for the last segment and 0 for the others
+    nonce     nonce prefix, segment number (4 bytes, big-endian), 1 for the last segment and 0 for the others
 
-So a segment only opens in its own place of its own stream, and none is the last but the last: what is cut, swapped,
-moved or appended does not open. A segment is a leaf: a range needs the leaves that it touches, and the header.
+A segment therefore decrypts only at its own position in its own stream, and truncation, reordering and appending are
+all detected. Each segment is one leaf, so a range read needs only the header and the leaves that it covers.
 
 Source: developers.google.com/tink/streaming-aead/aes_gcm_hkdf_streaming; tests/vectors/crypt holds Tink's own output.
 """
@@ -32,11 +32,11 @@ HEADER_BYTES = 1 + SALT_BYTES + PREFIX_BYTES
 TAG_BYTES = 16
 MAX_SEGMENTS = 2**32
 _STEP = SEGMENT_BYTES - TAG_BYTES
-"""Plain bytes of a segment that is neither the first nor the last."""
+"""Plaintext bytes in a segment that is neither the first nor the last."""
 
 
 class Segment(NamedTuple):
-    """One segment's place, in plain bytes."""
+    """A segment's position and length in the plaintext."""
 
     number: int
     start: int
@@ -45,22 +45,22 @@ class Segment(NamedTuple):
 
     @property
     def sealed_start(self) -> int:
-        """Where it begins in the sealed stream."""
+        """Its offset in the ciphertext."""
         return self.number * SEGMENT_BYTES
 
     @property
     def sealed_length(self) -> int:
-        """Its bytes there, the header counted to the first."""
+        """Its length in the ciphertext, which for the first segment includes the header."""
         return self.length + TAG_BYTES + (0 if self.number else HEADER_BYTES)
 
 
 def capacity(number: int) -> int:
-    """The most plain bytes that a segment holds."""
+    """Return the maximum plaintext size of segment `number`."""
     return _STEP - (0 if number else HEADER_BYTES)
 
 
 def sealed_size(plain_bytes: int) -> int:
-    """Bytes of the sealed stream. Raises Refused for what is too long for one."""
+    """Return the ciphertext size for a plaintext size. Raises Refused if it is too large for one stream."""
     count = -(-(plain_bytes + HEADER_BYTES) // _STEP)
     if count > MAX_SEGMENTS:
         raise errors.Refused(f"{plain_bytes} bytes are more than one encrypted file can hold (4 PiB)")
@@ -68,7 +68,7 @@ def sealed_size(plain_bytes: int) -> int:
 
 
 def plain_size(sealed_bytes: int) -> int:
-    """Bytes of the plain stream, if it is a sealed one of this size. Raises Corrupt for a size that none has."""
+    """Return the plaintext size for a ciphertext size. Raises Corrupt if no stream has that size."""
     count = -(-sealed_bytes // SEGMENT_BYTES)
     plain_bytes = sealed_bytes - HEADER_BYTES - count * TAG_BYTES
     if plain_bytes < 0 or count > MAX_SEGMENTS or sealed_size(plain_bytes) != sealed_bytes:
@@ -77,9 +77,9 @@ def plain_size(sealed_bytes: int) -> int:
 
 
 def segments(plain_bytes: int, start: int = 0, stop: int | None = None) -> Iterator[Segment]:
-    """The segments of a stream of so many plain bytes that hold the bytes from `start` to `stop`.
+    """Yield the segments that cover plaintext bytes `start` to `stop` of a stream of `plain_bytes`.
 
-    There is always one: a range that is empty, or lies past the end, gives the segment at its start, or the last.
+    There is always at least one: an empty range yields the segment at its start, and one past the end yields the last.
     """
     stop = plain_bytes if stop is None else min(stop, plain_bytes)
     number = (min(start, max(0, plain_bytes - 1)) + HEADER_BYTES) // _STEP
@@ -93,10 +93,10 @@ def segments(plain_bytes: int, start: int = 0, stop: int | None = None) -> Itera
 
 
 class Cipher:
-    """Seals and opens the segments of one stream; safe to use from several threads, as each call is on its own."""
+    """Encrypts and decrypts the segments of one stream. Calls share no mutable state, so it is thread-safe."""
 
     def __init__(self, key: bytes, header: bytes, context: bytes = b"") -> None:
-        """`context` is what the stream is for; it has to be the same again. Raises Corrupt for a wrong header."""
+        """`context` is the associated data, which must match on decryption. Raises Corrupt for an invalid header."""
         if len(header) != HEADER_BYTES or header[0] != HEADER_BYTES:
             raise errors.Corrupt("no encrypted file: it does not begin as one")
         self.header = header
@@ -105,9 +105,9 @@ class Cipher:
         self._key = hkdf(key, KEY_BYTES, salt, context)
 
     def seal(self, segment: Segment, plain: bytes | memoryview, out: memoryview) -> memoryview:
-        """The sealed segment, in the beginning of `out`, which is of SEGMENT_BYTES.
+        """Encrypt a segment into the start of `out`, which has SEGMENT_BYTES, and return that part.
 
-        One stream may seal each number once only.
+        Each segment number may be encrypted only once per stream, or its nonce would be reused.
         """
         begin = 0 if segment.number else HEADER_BYTES
         end = begin + len(plain)
@@ -117,9 +117,9 @@ class Cipher:
         return out[: end + TAG_BYTES]
 
     def open(self, segment: Segment, sealed: memoryview, out: memoryview) -> memoryview:
-        """The plain bytes of a segment, in the beginning of `out`, authenticated. Raises Corrupt, and returns none.
+        """Decrypt and authenticate a segment into the start of `out`, and return that part.
 
-        `out` is at least as long as `sealed`.
+        `out` must be at least as long as `sealed`. Raises Corrupt on failure, leaving no plaintext in `out`.
         """
         begin = 0 if segment.number else HEADER_BYTES
         end = len(sealed) - TAG_BYTES
@@ -133,14 +133,14 @@ class Cipher:
         )
 
     def _encrypt(self, nonce: bytes, plain: bytes | memoryview, out: memoryview) -> bytes:
-        """AES-256-GCM into the beginning of `out`, which may be longer by a tag and more; the tag."""
+        """Encrypt with AES-256-GCM into the start of `out`, which may be longer than needed, and return the tag."""
         cipher = ciphers.Cipher(algorithms.AES(self._key), modes.GCM(nonce)).encryptor()
         cipher.update_into(plain, out)
         cipher.finalize()
         return cipher.tag
 
     def _decrypt(self, nonce: bytes, sealed: memoryview, tag: bytes, out: memoryview) -> bool:
-        """The reverse; whether the tag is right. Where it is not, `out` must not be used."""
+        """Decrypt into `out` and return whether the tag is valid. If it is not, `out` must not be used."""
         cipher = ciphers.Cipher(algorithms.AES(self._key), modes.GCM(nonce, tag)).decryptor()
         cipher.update_into(sealed, out)
         with contextlib.suppress(InvalidTag):
@@ -153,12 +153,12 @@ class Cipher:
 
 
 def hkdf(secret: bytes, length: int, salt: bytes, info: bytes) -> bytes:
-    """HKDF-SHA256 (RFC 5869): a key of its own for each salt and info."""
+    """Derive an independent key for each salt and info with HKDF-SHA256 (RFC 5869)."""
     return HKDF(hashes.SHA256(), length, salt, info).derive(secret)
 
 
 def new_header(random: bytes) -> bytes:
-    """A header from SALT_BYTES + PREFIX_BYTES bytes that no other stream of the same key has."""
+    """Build a header from SALT_BYTES + PREFIX_BYTES bytes, which must be unique among streams with the same key."""
     if len(random) != SALT_BYTES + PREFIX_BYTES:
         raise ValueError(f"a header takes {SALT_BYTES + PREFIX_BYTES} bytes")
     return bytes([HEADER_BYTES]) + random

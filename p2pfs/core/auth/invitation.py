@@ -1,8 +1,7 @@
-"""The token of an invitation: one word that tells a machine where to join, and proves at both ends that it may.
+"""Invitation tokens, which tell a new machine where to join and authenticate both ends.
 
-All of the token is the secret that the invitation's authority is derived from (`net/certificates.py`): one that was
-altered anywhere is another secret, whose authority no node knows. The checksum is for people who mistype: a wrong word
-is refused before anything is connected.
+The invitation's certificate authority is derived from the whole token (`net/certificates.py`), so any alteration yields
+an authority that no node knows. The checksum catches typing errors before a connection is made.
 """
 
 from __future__ import annotations
@@ -20,9 +19,10 @@ PREFIX = "p2pfs-join-"
 VERSION = 1
 SECRET_BYTES = 16
 CLUSTER_DIGITS = 32
-"""Of the cluster's fingerprint, hex: enough that nobody makes another cluster with the same ones."""
+"""Hex digits of the cluster's fingerprint: enough that no other cluster can be made to match."""
 DOMAIN = ".join.p2pfs.invalid"
-"""What a guest calls the node in TLS (SNI), after the invitation's id. RFC 2606: nobody has such a name."""
+"""Follows the invitation's id in the TLS server name (SNI) that a joining machine sends. RFC 2606 reserves `.invalid`.
+"""
 _EXPIRES_BYTES = 5
 _SUM_BYTES = 4
 _FIXED_BYTES = 1 + _EXPIRES_BYTES + CLUSTER_DIGITS // 2 + SECRET_BYTES + _SUM_BYTES
@@ -32,22 +32,22 @@ _NAME = re.compile(r"([a-z2-7]{32})" + re.escape(DOMAIN))
 
 
 class InvitationToken(NamedTuple):
-    """What a token says."""
+    """The fields of an invitation token."""
 
     address: str
-    """HOST:PORT of the node that invited."""
+    """HOST:PORT of the inviting node."""
     cluster: str
-    """The first digits of the fingerprint of the cluster's authority."""
+    """The leading digits of the fingerprint of the cluster's certificate authority."""
     expires: int
     """Unix time in seconds."""
     secret: bytes
 
     def __repr__(self) -> str:
-        return f"Token(of {self.cluster} at {self.address})"  # the rest is a secret
+        return f"Token(of {self.cluster} at {self.address})"  # The rest is secret.
 
 
 def format_token(token: InvitationToken) -> str:
-    """The token as one word: base32 of its fields and a checksum, so that upper and lower case are the same."""
+    """Encode the fields and a checksum as one word of base32, which is case-insensitive."""
     body = b"".join((
         bytes([VERSION]), token.expires.to_bytes(_EXPIRES_BYTES, "big"), bytes.fromhex(token.cluster), token.secret,
         token.address.encode("ascii"),
@@ -56,8 +56,7 @@ def format_token(token: InvitationToken) -> str:
 
 
 def parse_token(text: str) -> InvitationToken:
-    """Read a token, whatever stands around it; spaces and line ends in it are left out. Raises Refused, and never
-    quotes it."""
+    """Parse a token, ignoring whitespace and surrounding text. Raises Refused, without quoting the token."""
     found = re.search(re.escape(PREFIX) + "[a-z2-7]*", "".join(text.split()).lower())
     if found is None:
         raise errors.Refused(f"that is no invitation: one begins with {PREFIX}; p2pfs-cli invite on a member prints it")
@@ -79,7 +78,7 @@ def parse_token(text: str) -> InvitationToken:
 
 
 def _decode(word: str) -> bytes | None:
-    """The bytes before the checksum; None when it does not fit, or the word is not as `format_token` writes it."""
+    """Return the bytes before the checksum, or None if it does not match or the encoding is not canonical."""
     if len(word) > MAX_TEXT:
         return None
     digits = word.removeprefix(PREFIX).upper()
@@ -97,11 +96,11 @@ def _checksum(body: bytes) -> bytes:
 
 
 def server_name(id: str) -> str:
-    """What a guest calls the node in its first words, so that it answers with that invitation's authority."""
+    """Return the TLS server name that makes a node present this invitation's certificate authority."""
     return id + DOMAIN
 
 
 def id_of_server_name(name: str) -> str | None:
-    """The invitation that a guest names; None: it names something else."""
+    """Return the invitation id in a TLS server name, or None if it has none."""
     match = _NAME.fullmatch(name)
     return match[1] if match else None

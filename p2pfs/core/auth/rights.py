@@ -1,4 +1,5 @@
-"""Who may do what: the rights that a verb needs, and those that somebody has by role, by certificate or by door."""
+"""Authorization: the rights that verbs require, and those granted by a role, a certificate or the kind of connection.
+"""
 
 from __future__ import annotations
 
@@ -9,20 +10,20 @@ from collections.abc import Iterable, Sequence
 
 
 class Right(enum.Flag):
-    """One right, or a set of them. The table of verbs (`core/protocol/verbs.py`) says which ones each verb needs."""
+    """A right or a set of rights. `core/protocol/verbs.py` lists those that each verb requires."""
 
     READ = enum.auto()
-    """To see whatever is stored, and how the cluster is."""
+    """Read all stored data and the cluster's status."""
     STORE = enum.auto()
-    """To add and pin. It removes nothing: pins have no owners, so who may remove one may remove all."""
+    """Add and pin data, but not remove it: pins have no owners, so a right to remove one would cover all."""
     ADMINISTER = enum.auto()
-    """To remove, and to command nodes."""
+    """Remove data and administer nodes."""
     MEMBER = enum.auto()
-    """To speak as one node to another."""
+    """Send node-to-node requests."""
     LOCAL = enum.auto()
-    """To pass open files along: on the same machine only."""
+    """Pass file descriptors, which works only on the same machine."""
     JOIN = enum.auto()
-    """To ask for membership with an invitation."""
+    """Request membership with an invitation."""
 
 
 ROLES: dict[str, Right] = {
@@ -30,16 +31,16 @@ ROLES: dict[str, Right] = {
     "store": Right.READ | Right.STORE,
     "admin": Right.READ | Right.STORE | Right.ADMINISTER,
 }
-"""What a client may, by its role; each has the rights of the one before."""
+"""The rights of each client role. Each role includes the previous one."""
 OF_MEMBER = ROLES["admin"] | Right.MEMBER
-"""A member holds every block and pin: what it may not ask for it could do."""
+"""A member has access to every block and pin, so restricting its requests would protect nothing."""
 OF_GUEST = Right.JOIN
-"""A machine that was invited and is no member yet."""
+"""The rights of a machine that is invited but not yet a member."""
 
 CLIENT = "client"
-"""Common name of a client's certificate; a node's is its id, or any other."""
+"""The common name of a client certificate. A node's is its id or any other name."""
 ROLE = "p2pfs-"
-"""What an organizational unit begins with that names a role."""
+"""The prefix of an organizational unit that names a role."""
 
 _WORDS: dict[Right, str] = {Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer"}
 _DOORS: dict[Right, str] = {
@@ -50,15 +51,15 @@ _DOORS: dict[Right, str] = {
 
 
 def of_roles(names: Sequence[str]) -> Right:
-    """What somebody with these roles, one at least, may: what each of them allows. An unknown one allows nothing."""
+    """Return the intersection of the rights of one or more roles. An unknown role has no rights."""
     return functools.reduce(operator.and_, (ROLES.get(name, Right(0)) for name in names))
 
 
 def of_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:
-    """What a certificate allows with these common names and organizational units; None: it is a member's.
+    """Return the rights of a certificate with these common names and organizational units, or None for a member's.
 
-    In doubt fewer rights. Who is called `client` in any common name, or has any role, is a client; of several roles
-    it has what all of them allow; an unknown one allows nothing; without one it may read.
+    Ambiguity means fewer rights. Any common name `client`, or any role, makes it a client. Several roles give their
+    intersection, an unknown role gives nothing, and a client without a role may read.
     """
     roles = [unit.removeprefix(ROLE) for unit in map(_plain, units) if unit.startswith(ROLE)]
     if not roles and CLIENT not in map(_plain, names):
@@ -67,12 +68,12 @@ def of_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:
 
 
 def _plain(name: str) -> str:
-    """As X.520 compares names."""
+    """Normalize a name as X.520 does for comparison."""
     return name.strip(" \0").casefold()
 
 
 def refusal(needs: Right, has: Right) -> str | None:
-    """Why somebody with these rights may not do what needs those, to follow the verb's name; None: it may."""
+    """Return why `has` does not satisfy `needs`, as text to follow the verb's name, or None if it does."""
     lacking = needs & ~has
     if not lacking:
         return None

@@ -1,7 +1,7 @@
-"""Tokens: one word by which a browser or a program proves at an HTTP door what it may do, and until when.
+"""Bearer tokens for the HTTP gateway, which carry a role and an expiry.
 
-A token carries its own proof, an HMAC by a key that all nodes of a cluster derive: any of them takes what another one
-made, and nobody keeps a list. One is taken back by its id, as clients are (`core/swim/revocation.py`).
+A token is authenticated by an HMAC whose key all nodes of a cluster derive, so any node accepts another's tokens and
+none keeps a list. Like a client, a token is revoked by its id (`core/swim/revocation.py`).
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from p2pfs import errors
 
 PREFIX = "p2pfs-token-"
 PURPOSE = b"p2pfs token for HTTP, version 1"
-"""What the key is derived for."""
+"""The context string for deriving the key."""
 VERSION = 1
 ID_BYTES = 20
 MAX_TEXT = 128
 _ROLES = ("read", "store", "admin")
-"""By their number in a token: one that is added goes to the end."""
+"""A token stores an index into this tuple, so new roles go at the end."""
 _EXPIRES_BYTES = 5
 _PROOF_BYTES = 16
 _FIXED_BYTES = 2 + _EXPIRES_BYTES + ID_BYTES
@@ -30,7 +30,7 @@ _FORM = re.compile(re.escape(PREFIX) + "[a-z2-7]{69}")
 
 
 class Token(NamedTuple):
-    """What a token says."""
+    """The claims of a token."""
 
     id: str
     role: str
@@ -39,20 +39,20 @@ class Token(NamedTuple):
 
 
 def make(key: bytes, role: str, expires: int, id_bytes: bytes) -> tuple[str, Token]:
-    """A token as text, and what it says. `id_bytes` are ID_BYTES of chance."""
+    """Return a new token's text and claims. `id_bytes` must be ID_BYTES random bytes."""
     body = bytes([VERSION, _ROLES.index(role)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes
     return PREFIX + _base32(body + _proof(key, body)), Token(_base32(id_bytes), role, expires)
 
 
 def check(keys: Iterable[bytes], text: str, now: float) -> Token:
-    """What a token says that one of these keys made. Raises IdentityRefused, and never quotes it."""
+    """Verify a token against any of `keys` and return its claims. Raises IdentityRefused, without quoting the token."""
     if not _FORM.fullmatch(text):
         raise errors.IdentityRefused("that is no token; p2pfs-cli token prints one")
     digits = text.removeprefix(PREFIX)
     data = base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
     body, proof = data[:_FIXED_BYTES], data[_FIXED_BYTES:]
     is_ours = any(hmac.compare_digest(proof, _proof(key, body)) for key in keys)
-    # The last digit has a bit that means nothing: a token has one spelling.
+    # The last digit has an unused bit; accept only the canonical encoding.
     if not is_ours or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
         raise errors.IdentityRefused(
             "the token is not of this cluster, or of a secret that is not accepted any more; p2pfs-cli token makes one"
@@ -66,7 +66,7 @@ def check(keys: Iterable[bytes], text: str, now: float) -> Token:
 
 
 def id_bytes(id: str) -> bytes:
-    """An id, a token's or a client's, as `make` takes it."""
+    """Decode a token or client id into the bytes that `make` takes."""
     return base64.b32decode(id.upper())
 
 

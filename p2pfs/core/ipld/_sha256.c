@@ -1,11 +1,11 @@
-/* SHA-256 for threads that meet: two at once take hardly longer than one.
+/* A SHA-256 that interleaves the work of two threads, so that two hashes take barely longer than one.
 
-   Each step of a SHA-256 waits for the one before it, so that a single hash leaves half of a core idle. Whoever begins
-   while another thread hashes alone therefore hands its work over, and sleeps: that thread does both, step by step. When
-   its own is done, it hands back what is left. A hash that goes on, as that of a whole file does, never hands over: its
-   next bytes wait for it.
+   Each SHA-256 round depends on the previous one, so a single hash leaves half of a core idle. A thread that starts
+   while another is hashing alone therefore hands its work over and sleeps. The other thread computes both, and hands
+   back the remainder when its own is done. A continued hash, such as that of a whole file, is never handed over,
+   because its next bytes are waiting for it.
 
-   For processors of the x86 family with instructions for SHA; elsewhere the import fails, and `sha256.py` has hashlib's.
+   It requires x86 with the SHA extensions. Elsewhere the import fails, and `sha256.py` falls back to hashlib.
    One object is for one thread at a time.
 */
 #define Py_LIMITED_API 0x030B0000
@@ -20,8 +20,8 @@
 #include <string.h>
 
 #define BLOCK 64
-#define SLICE 1024 /* blocks between two looks at what others want: 50 microseconds */
-#define SHORT 16384 /* bytes that are hashed sooner than another thread has the interpreter's lock */
+#define SLICE 1024 /* blocks between checks for waiting work: 50 microseconds */
+#define SHORT 16384 /* bytes that are hashed in less time than a GIL handoff takes */
 #define WITH_SHA __attribute__((target("sha,sse4.1")))
 
 static const uint32_t START[8] = {
@@ -47,10 +47,10 @@ typedef struct Work {
     struct Work *next;
     pthread_cond_t back;
     int is_back;
-    int goes_on; /* with a hash that has had bytes before */
+    int goes_on; /* this continues a hash that already has input */
 } Work;
 
-/* The state as the instructions want it: words A, B, E, F and C, D, G, H. */
+/* The state in the layout of the SHA instructions: words A, B, E, F and C, D, G, H. */
 typedef struct {
     __m128i abef, cdgh;
 } State;
@@ -70,7 +70,7 @@ WITH_SHA static inline void save(State state, uint32_t *words)
     _mm_storeu_si128((__m128i *)(words + 4), _mm_alignr_epi8(dchg, feba, 8));
 }
 
-/* Hash so many blocks of each work. `count`, 1 or 2, is a constant wherever this is called: loops over it vanish. */
+/* Hash `blocks` blocks of each work item. `count` is a constant 1 or 2 in every call, so loops over it unroll. */
 WITH_SHA static inline __attribute__((always_inline)) void advance(Work **works, const int count, size_t blocks)
 {
     const __m128i big_endian = _mm_set_epi64x(0x0c0d0e0f08090a0b, 0x0405060700010203);
@@ -124,11 +124,11 @@ WITH_SHA static void advance_two(Work *one, Work *other, size_t blocks)
     advance((Work *[]){one, other}, 2, blocks);
 }
 
-/* --- who hashes what ---------------------------------------------------------------------------------------------- */
+/* --- work sharing ------------------------------------------------------------------------------------------------- */
 
-/* All of this changes under the lock. */
+/* The lock protects all of this. */
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
-static int alone;     /* threads that hash one work, less the works that wait for one of them */
+static int alone;     /* threads hashing a single item, minus the items waiting for one of them */
 static Work *waiting; /* handed over, and not begun yet */
 
 /* The child of a fork has none of the threads that hashed, waited or held the lock. */
@@ -145,7 +145,7 @@ static void hand_back(Work *work)
     pthread_cond_signal(&work->back);
 }
 
-/* Have another thread hash this, until it has done its own. */
+/* Let another thread hash this item, and sleep until it is handed back. */
 static void hand_over(Work *mine)
 {
     alone--;
@@ -155,7 +155,7 @@ static void hand_over(Work *mine)
         pthread_cond_wait(&mine->back, &lock);
 }
 
-/* Hash this, and what others hand over; end early when somebody else who is alone can take it along. */
+/* Hash this item along with any that is handed over. Return early if another unpaired thread can take it. */
 static void hash_here(Work *mine)
 {
     Work *other = NULL;
@@ -187,8 +187,8 @@ static void hash_here(Work *mine)
 static void hash(Work *mine)
 {
     pthread_mutex_lock(&lock);
-    /* On a busy machine another thread that wants to hash may only lack a core: let it come. To sleep until one comes
-       saves more CPU time, and a store takes longer. */
+    /* On a busy machine another thread that wants to hash may just be waiting for a core, so yield. Sleeping until one
+       arrives would save more CPU time, but would slow down writes. */
     if (!alone && !mine->goes_on) {
         pthread_mutex_unlock(&lock);
         sched_yield();
@@ -203,7 +203,7 @@ static void hash(Work *mine)
     pthread_mutex_unlock(&lock);
 }
 
-/* --- for Python --------------------------------------------------------------------------------------------------- */
+/* --- Python module ------------------------------------------------------------------------------------------------ */
 
 typedef struct {
     PyObject_HEAD

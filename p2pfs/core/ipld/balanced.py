@@ -1,10 +1,10 @@
-"""The balanced layout: how the leaves of a file become a tree (boxo ipld/unixfs/importer/balanced).
+"""Builds a file's DAG from its leaves in the balanced layout (boxo ipld/unixfs/importer/balanced).
 
-All leaves are at the same depth, and every branch has up to `max_links` children, filled from the left. A last
-branch with one child stays a branch. A file of one leaf is that leaf, an empty one the empty raw block.
+All leaves are at the same depth, and every branch has up to `max_links` children, filled from the left. A last branch
+with one child stays a branch. A file of one leaf is that leaf, and an empty file is the empty raw block.
 
-A file that keeps its mode and time has them in its root, and the leaves that it has anyway: so no leaf can be the root.
-One of at most INLINE_BYTES is in the root itself, as Kubo has all of one leaf; a larger one is below it.
+A file with a mode and mtime stores them in its root and keeps the same leaves, so its root cannot be a leaf. Content of
+up to INLINE_BYTES is stored inline in the root, as Kubo does for any single-leaf file; larger content is linked.
 """
 
 from __future__ import annotations
@@ -18,54 +18,54 @@ from p2pfs.core.ipld.profile import Profile
 
 
 class Block(NamedTuple):
-    """A block with its name."""
+    """A block and its CID."""
 
     cid: CID
     data: bytes
 
 
 class Link(NamedTuple):
-    """What a parent has to know of a child."""
+    """What a parent records about a child."""
 
     cid: CID
     size: int
-    """File bytes below it; 0 for directories and symbolic links."""
+    """Bytes of file content below it; 0 for directories and symbolic links."""
     tsize: int
-    """Bytes of its block and of all that it links to, repeats counted again."""
+    """Total size of its block and all descendants, counting duplicates each time."""
 
 
 INLINE_BYTES = 4096
-"""Every member keeps each root, and reads it in each walk; so few bytes more make neither much longer."""
+"""Every member stores each root and reads it in each walk, so inline content must stay small."""
 
 
 def small_file(data: bytes, attributes: bytes, hash_code: int) -> tuple[Link, Block]:
-    """A file of at most INLINE_BYTES with what `unixfs.encode_attributes` gave."""
+    """Build a file of at most INLINE_BYTES, with `attributes` from `unixfs.encode_attributes`."""
     block = dagpb.encode((), unixfs.encode_whole_file(data) + attributes)
     cid = CID(DAG_PB, multihash(hash_code, block))
     return Link(cid, len(data), len(block)), Block(cid, block)
 
 
 class BalancedLayout:
-    """Takes the leaves of one file in order and gives back branches as they become complete, children first.
+    """Consumes a file's leaves in order and returns branches as they are completed, children first.
 
-    Holds at most `max_links` links a level: 1 TiB of 1 MiB leaves are two levels.
+    It holds at most `max_links` links per level; 1 TiB of 1 MiB leaves needs two levels.
     """
 
     def __init__(self, profile: Profile, attributes: bytes = b"") -> None:
-        """`attributes`: what `unixfs.encode_attributes` gave, for the root."""
+        """`attributes` come from `unixfs.encode_attributes` and go into the root."""
         self._attributes = attributes
         self._max_links = profile.max_links
         self._hash_code = profile.hash_code
         self._levels: list[list[Link]] = [[]]
 
     def add(self, leaf: Link) -> list[Block]:
-        """The next leaf; returns the branches that it completed, often none."""
+        """Add the next leaf and return the branches that it completes, usually none."""
         done: list[Block] = []
         self._push(0, leaf, done)
         return done
 
     def finish(self) -> tuple[Link, list[Block]]:
-        """The file's link, and the blocks still missing. Nothing may be added afterwards."""
+        """Return the file's link and the remaining blocks. No leaf may be added afterward."""
         leaves = self._levels[0]
         if not leaves and self._attributes:
             link, block = small_file(b"", self._attributes, self._hash_code)
@@ -84,7 +84,7 @@ class BalancedLayout:
         return self._close(self._levels[level], done, self._attributes), done
 
     def _push(self, level: int, link: Link, done: list[Block]) -> None:
-        # A full list is closed only when the next link comes: 1024 leaves are one root, without a root above it.
+        # A full level is closed only when the next link arrives, so that exactly 1024 leaves need just one root.
         while level < len(self._levels):
             links = self._levels[level]
             if len(links) < self._max_links:

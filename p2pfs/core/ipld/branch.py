@@ -1,6 +1,6 @@
-"""One block of a DAG that may come from a stranger: decoded, with every claim of it that can be checked alone checked.
+"""Decodes a single untrusted DAG block, and validates whatever can be checked without its children.
 
-What cannot be read raises Malformed, with the block's CID in front.
+Invalid data raises Malformed, with a message that starts with the block's CID.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from p2pfs.core.ipld.multihash import Buffer, digest_of
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, TYPE_FILE, TYPE_RAW, TYPE_SHARD, TYPE_SYMLINK, UnixFs
 
 Load: TypeAlias = Callable[[CID], bytes]
-"""The verified block of a branch, from wherever the caller has it; may raise NotFound."""
+"""Returns a branch's verified block from the caller's source. It may raise NotFound."""
 
 _KINDS = {
     TYPE_RAW: "file", TYPE_FILE: "file", TYPE_DIRECTORY: "directory", TYPE_SHARD: "directory", TYPE_SYMLINK: "symlink"
@@ -24,14 +24,14 @@ _KINDS = {
 
 
 def fetch(load: Load, cid: CID) -> bytes:
-    """The branch's block, by `load` unless the CID holds it itself."""
+    """Return a branch's block, from `load` or from an identity CID itself."""
     if cid.codec != DAG_PB and cid.codec not in DOCUMENTS:
         raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}, whose links are not known here")
     return digest_of(cid.multihash) if cid.is_identity else load(cid)
 
 
 def is_plain(cid: CID) -> bool:
-    """The block's bytes are a file as they are; otherwise it is UnixFS. Raises Malformed for other codecs."""
+    """Return True if the block's bytes are the file itself, and False for UnixFS. Raises Malformed for other codecs."""
     if cid.is_leaf or cid.codec in DOCUMENTS:
         return True
     if cid.codec != DAG_PB:
@@ -40,7 +40,7 @@ def is_plain(cid: CID) -> bool:
 
 
 def parse(cid: CID, block: Buffer) -> tuple[list[PBLink], UnixFs]:
-    """Its links, and the UnixFS node that it is."""
+    """Return a dag-pb block's links and UnixFS message."""
     if cid.codec != DAG_PB:
         raise errors.Malformed(f"{cid} is {codec_name(cid.codec)}; files and directories are raw and dag-pb")
     try:
@@ -53,7 +53,7 @@ def parse(cid: CID, block: Buffer) -> tuple[list[PBLink], UnixFs]:
 
 
 def links_of(cid: CID, block: Buffer) -> list[PBLink]:
-    """Its links alone: what is no UnixFS has some, too. Those of a document are like named ones without a tsize."""
+    """Return the links of any branch, UnixFS or not. A document's links look like named ones with a tsize of 0."""
     if cid.codec in DOCUMENTS:
         return [(link.encode(), b"/", 0) for link in dag_codecs.parse(cid, block)[1]]
     try:
@@ -63,7 +63,7 @@ def links_of(cid: CID, block: Buffer) -> list[PBLink]:
 
 
 def child(parent: CID, hash: bytes) -> CID:
-    """What a link leads to."""
+    """Decode the CID of one of `parent`'s links."""
     try:
         return CID.decode(hash)
     except errors.BadCid as error:
@@ -71,7 +71,7 @@ def child(parent: CID, hash: bytes) -> CID:
 
 
 def kind(cid: CID, node: UnixFs) -> str:
-    """"file", "directory" or "symlink"."""
+    """Return "file", "directory" or "symlink"."""
     if node.type not in _KINDS:
         name = unixfs.TYPE_NAMES.get(node.type, node.type)
         raise errors.Malformed(f"{cid} is UnixFS of type {name}, which is not read here")
@@ -79,7 +79,7 @@ def kind(cid: CID, node: UnixFs) -> str:
 
 
 def want(cid: CID, node: UnixFs, wanted: str, is_root: bool = True) -> None:
-    """Raises UsageError for a root of another kind: somebody named it; Malformed for what a parent led to."""
+    """Check a node's kind. A mismatch is a UsageError for a root, which the user chose, and Malformed for a child."""
     found = kind(cid, node)
     if found != wanted:
         error = errors.UsageError if is_root else errors.Malformed
@@ -87,7 +87,7 @@ def want(cid: CID, node: UnixFs, wanted: str, is_root: bool = True) -> None:
 
 
 def file_size(cid: CID, links: list[PBLink], node: UnixFs) -> int:
-    """A file node's bytes, when all that it says of sizes agrees."""
+    """Return a file node's size, after checking that its size fields are consistent."""
     if len(links) != len(node.blocksizes):
         raise errors.Malformed(f"{cid} has {len(links)} links and {len(node.blocksizes)} blocksizes")
     if any(name for _, name, _ in links):
@@ -99,14 +99,14 @@ def file_size(cid: CID, links: list[PBLink], node: UnixFs) -> int:
 
 
 def payload(cid: CID, block: Buffer) -> memoryview:
-    """The file bytes in a block: the inline data of a dag-pb one, all of any other."""
+    """Return the file content in a block: the inline data for dag-pb, otherwise all of it."""
     if is_plain(cid):
         return memoryview(block)
     return memoryview(parse(cid, block)[1].data)
 
 
 def shard_links(load: Load, cid: CID, shape: hamt.Shape) -> list[PBLink]:
-    """The links of a shard below another one of that shape."""
+    """Load a child HAMT shard and return its links. It must have its parent's `shape`."""
     links, node = parse(cid, fetch(load, cid))
     if node.type != TYPE_SHARD or hamt.shape_of(node) != shape:
         raise errors.Malformed(f"{cid} is no directory shard like the one above it")

@@ -1,8 +1,8 @@
-"""CARv1, the exchange format: a header with the roots, then blocks (IPLD specs/transport/car/carv1).
+"""Reads and writes CARv1 archives: a header with the roots, then blocks (IPLD specs/transport/car/carv1).
 
-`varint(length) dag-cbor{"roots": [CID...], "version": 1}`, then frames `varint(length) CID block`. The two shapes of
-dag-cbor are written and read by hand. Every block is hashed on the way in; order, repeats and number of roots are
-free. CARv2 is refused.
+The layout is `varint(length) dag-cbor{"roots": [CID...], "version": 1}`, then frames of `varint(length) CID block`. The
+little dag-cbor that this needs is implemented here. Every block is verified when it is read. Any block order,
+duplicates and any number of roots are accepted. CARv2 is rejected.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _TAG_CID = 42
 
 
 def header(roots: Sequence[CID]) -> bytes:
-    """The beginning of a CAR, its length in front."""
+    """Encode a CAR header with its length prefix."""
     parts = [b"\xa2\x65roots", _head(_ARRAY, len(roots))]
     for root in roots:
         data = root.encode()
@@ -34,16 +34,16 @@ def header(roots: Sequence[CID]) -> bytes:
 
 
 def frame(cid: CID, data: Buffer) -> bytes:
-    """What stands in front of a block."""
+    """Encode the length and CID that precede a block."""
     name = cid.encode()
     return varint.encode(len(name) + len(data)) + name
 
 
 class CarReader:
-    """Reads a CAR from `read(count)`, which returns fewer bytes than asked only at the end.
+    """Reads a CAR from `read(count)`, which may return fewer bytes only at the end of the input.
 
-    Iterating yields (CID, block), each block verified; frames of identity CIDs are verified and left out. Holds one
-    frame at a time. Everything raises Malformed: once it has, the rest of the CAR cannot be read.
+    Iterating yields each verified (CID, block); frames with identity CIDs are verified and skipped. One frame is in
+    memory at a time. Invalid input raises Malformed, after which the rest cannot be read.
     """
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
@@ -74,7 +74,7 @@ class CarReader:
                 yield cid, block
 
     def _length(self, what: str, limit: int) -> int | None:
-        """The next length, or None at the end."""
+        """Read the next length prefix, or return None at the end of the input."""
         start = self._offset
         raw = b""
         while not raw or raw[-1] & 128:
@@ -103,7 +103,7 @@ class CarReader:
 
 
 def _decode_header(data: bytes) -> list[CID]:
-    """The roots. Takes the two keys in either order, and nothing else."""
+    """Return the roots. The header must have exactly the two keys, in either order."""
     fields: dict[bytes, int | list[CID]] = {}
     count, pos = _expect(data, 0, _MAP)
     for _ in range(count):
@@ -142,7 +142,7 @@ def _decode_roots(data: bytes, pos: int) -> tuple[list[CID], int]:
 
 
 def _expect(data: bytes, pos: int, major: int) -> tuple[int, int]:
-    """(argument, position after it) of a CBOR head of this major type (RFC 8949, 3)."""
+    """Decode a CBOR head of this major type; return its argument and end position (RFC 8949, section 3)."""
     if pos >= len(data) or data[pos] >> 5 != major:
         raise errors.Malformed(f"the CAR's header is not what CARv1 wants, at byte {pos} of it")
     short = data[pos] & 31

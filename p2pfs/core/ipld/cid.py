@@ -1,8 +1,8 @@
-"""Content identifiers (multiformats/cid): the standard self-describing name of a block.
+"""Parses and formats content identifiers (multiformats/cid), the self-describing names of blocks.
 
-Binary CIDv1 is `varint(1) varint(codec) multihash`, in text a multibase letter and that. CIDv0 is a bare sha2-256
-multihash, in text base58 ("Qm..."), and means dag-pb. Only forms with one spelling are taken: shortest varints,
-right digest length, no bits left over.
+A binary CIDv1 is `varint(1) varint(codec) multihash`; its text form is that in a multibase encoding. A CIDv0 is a bare
+sha2-256 multihash, written in base58 ("Qm..."), and implies dag-pb. Only canonical encodings are accepted: shortest
+varints, the correct digest length, and no leftover bits.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ CODECS = {
     0x72: "libp2p-key",
 }
 LEAVES = frozenset((RAW, CBOR, JSON))
-"""Codecs without links: such a block is a file of its bytes."""
+"""Codecs without links. Such a block is read as a file of its bytes."""
 DOCUMENTS = frozenset((DAG_CBOR, DAG_JSON))
-"""Codecs of data with links in it: such a block is a file of its bytes, too, and a branch."""
+"""Codecs of structured data with links. Such a block is read as a file of its bytes, and is also a branch."""
 MAX_CID_BYTES = 160
 """An identity CID of 128 bytes with the longest codec is well below this."""
 MAX_TEXT_CHARS = 400
@@ -40,23 +40,23 @@ _BASE36_VALUES = {char: value for value, char in enumerate(_BASE36)}
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
 _BASE32_TEXT = re.compile("[a-z2-7]*")
 _HEX_DIGEST = re.compile("[0-9a-fA-F]{64}")
-"""64 digits are no CID in base16: that has an odd number of characters."""
+"""A bare hex digest. It cannot be a base16 CID, whose length is odd."""
 _BASE32_DIGITS = bytes.maketrans(_BASE32.encode(), b"0123456789abcdefghijklmnopqrstuv")
-"""To what `int(text, 32)` reads."""
+"""Translates to the digits that `int(text, 32)` expects."""
 _BASE32_LETTERS = bytes.maketrans(bytes(range(32)), _BASE32.encode())
 _COMMON_TEXT = re.compile("baf[a-z2-7]{55}[aeimquy4]")
-"""36 bytes in base32; the last letter has two bits to spare."""
+"""36 bytes in base32. The last character has two unused bits."""
 _V0_START = bytes([SHA2_256, DIGEST_BYTES])
 _V0_BYTES = 2 + DIGEST_BYTES
 _COMMON = {
     bytes([1, codec, code, DIGEST_BYTES]): codec for codec in (RAW, DAG_PB) for code in HASHES.values()
 }
-"""How nearly every CID begins, to decode it without looking at each part."""
+"""The prefixes of nearly all CIDs, for a fast decoding path."""
 _V1_HEADS = {RAW: bytes([1, RAW]), DAG_PB: bytes([1, DAG_PB])}
 
 
 class CID(NamedTuple):
-    """A block's name: what its bytes are (`codec`) and which they are (`multihash`)."""
+    """A block's identifier: the format of its bytes (`codec`) and their hash (`multihash`)."""
 
     codec: int
     multihash: Multihash
@@ -64,7 +64,7 @@ class CID(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> CID:
-        """A CID from text: base32, base36, base16 or base58 by its first letter, or CIDv0 ("Qm..."). Raises BadCid."""
+        """Parse a multibase CID (base32, base36, base16 or base58) or a CIDv0 ("Qm..."). Raises BadCid."""
         if _COMMON_TEXT.fullmatch(text):
             data = (int(text[1:].encode().translate(_BASE32_DIGITS), 32) >> 2).to_bytes(4 + DIGEST_BYTES)
             if (codec := _COMMON.get(data[:4])) is not None:
@@ -86,7 +86,7 @@ class CID(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> CID:
-        """A CID from exactly these bytes. Raises BadCid."""
+        """Decode a binary CID with no trailing bytes. Raises BadCid."""
         codec = _COMMON.get(data[:4])
         if codec is not None and len(data) == 4 + DIGEST_BYTES:
             return cls(codec, data[2:])
@@ -97,7 +97,7 @@ class CID(NamedTuple):
 
     @classmethod
     def read(cls, buf: bytes, pos: int) -> tuple[CID, int]:
-        """(CID, position after it) out of a buffer. Raises BadCid, also for a hash that cannot be verified here."""
+        """Decode the CID at `pos`; return it and its end position. Raises BadCid, also for an unsupported hash."""
         try:
             if buf[pos : pos + 2] == _V0_START:
                 mh, end = read(buf, pos)
@@ -112,7 +112,7 @@ class CID(NamedTuple):
             raise errors.BadCid(str(error)) from None
 
     def encode(self) -> bytes:
-        """The binary form, as in links and CARs."""
+        """Return the binary form, as used in links and CARs."""
         if self.version == 0:
             return self.multihash
         head = _V1_HEADS.get(self.codec)
@@ -130,22 +130,22 @@ class CID(NamedTuple):
 
     @property
     def is_leaf(self) -> bool:
-        """Nothing is below it."""
+        """Whether the codec has no links."""
         return self.codec in LEAVES
 
     @property
     def is_identity(self) -> bool:
-        """The CID holds the data itself; there is no block."""
+        """Whether the CID contains the data itself, so that there is no block."""
         return self.multihash[0] == IDENTITY
 
 
 def codec_name(codec: int) -> str:
-    """A codec's name for messages."""
+    """Return a codec's name for messages."""
     return CODECS.get(codec, f"codec {codec:#x}")
 
 
 def begins_with_cid(ref: str) -> bool:
-    """Does this REF? Then what it means is the same everywhere and for ever."""
+    """Return whether a REF starts with a CID, which makes it immutable and the same on every node."""
     try:
         CID.parse(ref.removeprefix("ipfs://").removeprefix("/ipfs/").partition("/")[0])
     except errors.BadCid:
@@ -154,9 +154,9 @@ def begins_with_cid(ref: str) -> bool:
 
 
 def _decode_text(text: str) -> bytes:
-    # Every branch raises ValueError alone: binascii.Error is one.
+    # Every path raises only ValueError; binascii.Error is a subclass.
     if not text.isascii():
-        raise ValueError("a character is of no base")  # one of them, the sign for kelvin, is k in lower case
+        raise ValueError("a character is of no base")  # The Kelvin sign would lowercase to k.
     if text.startswith("Qm"):
         if len(text) != 46:
             raise ValueError(f"one that begins with Qm has 46 characters, not {len(text)}; copy it again")
@@ -182,7 +182,7 @@ def _lower(body: str) -> str:
 
 
 def _from_base32(body: str) -> bytes:
-    # Not the standard library's: it takes several spellings of one value, and needs ten times as long.
+    # The standard library's decoder accepts non-canonical input and takes ten times as long.
     if not _BASE32_TEXT.fullmatch(body):
         raise ValueError("a character is not of base32, or of the other case")
     size, spare = divmod(5 * len(body), 8)
@@ -203,7 +203,7 @@ def _to_base32(data: bytes) -> str:
 
 @functools.cache
 def _spreading(letters: int) -> list[tuple[int, int]]:
-    """How to give each five bits of a number a byte: move its upper half up, then that of each half, and so on."""
+    """Return the masks and shifts that spread 5-bit groups into bytes, by repeatedly moving upper halves up."""
     halves = [1 << power for power in reversed(range(letters.bit_length()))]
     return [(sum(((1 << 5 * half) - 1) << 8 * at for at in range(0, letters, 2 * half)), 3 * half) for half in halves]
 

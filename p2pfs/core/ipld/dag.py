@@ -1,8 +1,8 @@
-"""Reading DAGs: what a CID is, which leaves a byte range is in, what a directory holds, which blocks there are.
+"""Traverses DAGs: file types, the leaves of a byte range, directory entries, paths, and all blocks below a root.
 
-Any DAG here may come from a stranger. So: no recursion, a limit on everything that a block can ask for, and every
-claim (numbers of links and sizes, a child's size in its parent) is checked before it is used: those of one block in
-`core/ipld/branch.py`, those that two blocks make of each other here. What cannot be read raises Malformed.
+Every DAG is untrusted. So there is no recursion, all resource use is bounded, and link counts and sizes are validated
+before use. `core/ipld/branch.py` checks single blocks; this module checks that parents and children agree. Invalid data
+raises Malformed.
 """
 
 from __future__ import annotations
@@ -21,55 +21,55 @@ from p2pfs.core.ipld.multihash import Buffer, Multihash, digest_of
 from p2pfs.core.ipld.unixfs import MODE_BITS, TYPE_DIRECTORY, TYPE_SHARD, UnixFs
 
 MAX_FILE_DEPTH = 64
-"""Branches above a leaf in one file: with two children a branch that is 2^64 leaves."""
+"""Limit on the branches above a leaf in one file. With two children per branch it allows 2^64 leaves."""
 MAX_PATH_DEPTH = 1024
-"""Directories (and shards of directories) in each other."""
+"""Limit on the nesting of directories and HAMT shards."""
 MAX_PENDING = 1 << 19
-"""Links that a walk keeps for later: hostile wide and deep DAGs end here, at about 100 MB."""
+"""Limit on the links that a walk has queued. It stops hostile wide and deep DAGs at about 100 MB."""
 MAX_BLOCKS = 1 << 24
-"""Distinct blocks of one walk: 16 TiB of 1 MiB leaves."""
+"""Limit on the distinct blocks of one walk: 16 TiB of 1 MiB leaves."""
 
 Below: TypeAlias = Callable[[CID, Callable[[Load], Iterator[PBLink]]], Iterable[PBLink]]
-"""A shard, and how to read the entries below it, to these entries."""
+"""Returns the entries below a HAMT shard, given its CID and a function that reads them."""
 
 PARSED, PARSED_BYTES = 8, 64 * 1024
-"""So many branches of files are remembered as links, none that is longer: 3 MB at most."""
+"""The number of parsed file branches to cache, and the size limit of each. They take at most 3 MB."""
 
 
 class Span(NamedTuple):
-    """Part of a file that is in one block."""
+    """A part of a file that lies within one block."""
 
     cid: CID
     offset: int
-    """Where in the file the part begins."""
+    """The offset in the file."""
     length: int
-    """Its bytes, at least 1."""
+    """The length in bytes, at least 1."""
     skip: int
-    """Bytes of the block's payload before it."""
+    """The offset in the block's payload."""
     size: int | None
-    """All bytes of the payload, as the parent says; None for a raw block that is the whole file."""
+    """The payload's size according to the parent; None for a raw block that is the whole file."""
 
 
 class Visit(NamedTuple):
-    """A block below a root."""
+    """A block found by `walk`."""
 
     cid: CID
     is_branch: bool
     size: int
-    """Bytes of the block: exact for a branch, for a leaf what the link to it claims."""
+    """The block's size: exact for a branch, and as claimed by its link for a leaf."""
 
 
 def kind(cid: CID, block: Buffer) -> str:
-    """"file", "directory" or "symlink"."""
+    """Return "file", "directory" or "symlink"."""
     if branch.is_plain(cid):
         return "file"
     return branch.kind(cid, branch.parse(cid, block)[1])
 
 
 def describe(cid: CID, block: Buffer) -> dict[str, Any]:
-    """What LIST and STAT tell of a root: `type`, and `size`, which is null for a directory.
+    """Return a root's fields for LIST and STAT: `type`, and `size`, which is None for a directory.
 
-    Where a store kept them also `mode`, the 12 bits of the rights, and `mtime`, [seconds, nanoseconds].
+    If attributes were stored, there are also `mode` (12 permission bits) and `mtime` ([seconds, nanoseconds]).
     """
     if branch.is_plain(cid):
         return {"type": "file", "size": len(block)}
@@ -87,7 +87,7 @@ def describe(cid: CID, block: Buffer) -> dict[str, Any]:
 
 
 def file_size(cid: CID, block: Buffer) -> int:
-    """Bytes of a file. Raises UsageError for what is none."""
+    """Return a file's size in bytes. Raises UsageError if it is not a file."""
     if branch.is_plain(cid):
         return len(block)
     links, node = branch.parse(cid, block)
@@ -96,14 +96,14 @@ def file_size(cid: CID, block: Buffer) -> int:
 
 
 def symlink_target(cid: CID, block: Buffer) -> bytes:
-    """What a symbolic link points to: any bytes, never to be followed here. Raises UsageError for what is none."""
+    """Return a symbolic link's target: arbitrary bytes, never followed here. Raises UsageError if it is not a link."""
     _, node = branch.parse(cid, block)
     branch.want(cid, node, "symlink")
     return node.data
 
 
 def span_payload(span: Span, block: Buffer) -> memoryview:
-    """The bytes that a span stands for. Raises Malformed when the block is not as long as its parent says."""
+    """Return a span's bytes. Raises Malformed if the block's size differs from what its parent claims."""
     payload = branch.payload(span.cid, block)
     wanted = len(payload) if span.size is None else span.size
     if len(payload) != wanted or span.skip + span.length > wanted:
@@ -117,18 +117,17 @@ _parse_again = functools.lru_cache(PARSED)(branch.parse)
 
 
 def _parse(cid: CID, block: bytes) -> tuple[list[PBLink], UnixFs]:
-    # Who reads a file stretch by stretch comes to the same branches each time, and a thousand links take 5 ms.
+    # Consecutive range reads revisit the same branches, and parsing a thousand links takes 5 ms.
     return (_parse_again if len(block) <= PARSED_BYTES else branch.parse)(cid, block)
 
 
 def spans(load: Load, root: CID, start: int, stop: int) -> Iterator[Span]:
-    """The blocks that hold the bytes from `start` to before `stop` (or the file's end) of a file, in order.
+    """Yield, in order, the spans that cover a file from `start` up to `stop` or its end.
 
-    Only branches are loaded, and of those only the ones above the range; dag-pb leaves count as branches. A root that
-    is a raw block is not loaded to learn its size: there, `stop` must not be beyond it. Raises UsageError when the
-    root is no file.
+    Only branches above the range are loaded; dag-pb leaves count as branches. A raw root is not loaded to find its
+    size, so `stop` must not exceed it. Raises UsageError if the root is not a file.
     """
-    # (what, offset in the file, size that the parent claims, branches above)
+    # (CID, offset in the file, size claimed by the parent, depth)
     stack: list[tuple[CID, int, int | None, int]] = [(root, 0, None, 0)]
     while stack:
         cid, offset, size, depth = stack.pop()
@@ -169,14 +168,14 @@ def _leaf_span(cid: CID, offset: int, size: int | None, start: int, stop: int) -
 
 
 def resolve(load: Load, root: CID, path: Sequence[bytes]) -> CID:
-    """The CID at a path inside a root; symbolic links on it are not followed. Raises NotFound."""
+    """Return the CID at a path below a root, without following symbolic links. Raises NotFound."""
     return trail(load, root, path)[-1]
 
 
 def trail(load: Load, root: CID, path: Sequence[bytes]) -> list[CID]:
-    """The root, and what each name of a path inside it leads to. Raises NotFound.
+    """Return the root and the CID that each path component resolves to. Raises NotFound.
 
-    A name inside a document (dag-cbor, dag-json) leads to that document, until one leads to a link.
+    A component inside a dag-cbor or dag-json document resolves to that document, until one reaches a link.
     """
     passed = [root]
     while len(passed) <= len(path):
@@ -194,7 +193,7 @@ def trail(load: Load, root: CID, path: Sequence[bytes]) -> list[CID]:
 
 
 def _enter(load: Load, cid: CID, name: bytes) -> CID | None:
-    """What a directory has under a name. Raises NotFound when it is none."""
+    """Look up a name in a directory. Raises NotFound if `cid` is not a directory."""
     links, node = ([], None) if branch.is_plain(cid) else branch.parse(cid, branch.fetch(load, cid))
     if node is None or branch.kind(cid, node) != "directory":
         raise errors.NotFound(f"there is no {show(name)} in {cid}, which is no directory")
@@ -204,7 +203,7 @@ def _enter(load: Load, cid: CID, name: bytes) -> CID | None:
 
 
 def _look_up(load: Load, cid: CID, links: list[PBLink], node: UnixFs, name: bytes) -> CID | None:
-    """The entry of a name in a sharded directory: one shard a level is read."""
+    """Look up a name in a HAMT directory, reading one shard per level."""
     shape = hamt.shape_of(node)
     hash = hamt.name_hash(name)
     for depth in range(shape.max_depth):
@@ -223,17 +222,18 @@ def _look_up(load: Load, cid: CID, links: list[PBLink], node: UnixFs, name: byte
 
 
 def entries(load: Load, cid: CID) -> Iterator[Entry]:
-    """What a directory holds, in the order in which it is stored; the names are a stranger's: any bytes.
+    """Yield a directory's entries in stored order. The names are untrusted and may contain any bytes.
 
-    Raises UsageError when it is no directory.
+    Raises UsageError if `cid` is not a directory.
     """
     return (Entry(name, branch.child(cid, hash), tsize) for hash, name, tsize in entry_links(load, cid))
 
 
 def entry_links(load: Load, cid: CID, below: Below | None = None) -> Iterator[PBLink]:
-    """As `entries`, for who needs not know where most of them lead to.
+    """Like `entries`, but yield raw links, for callers that need few of the CIDs decoded.
 
-    `below` may know already what a shard of a large directory holds. Else it calls what it gets, with a Load.
+    `below` may supply a HAMT shard's entries from a cache. Otherwise it calls the function that it is given with a
+    Load.
     """
     if branch.is_plain(cid):
         raise errors.UsageError(f"{cid} is a file, not a directory")
@@ -257,7 +257,7 @@ def _shard_entries(load: Load, shard: CID, shape: hamt.Shape, seen: set[Multihas
     stack: list[tuple[CID, Iterator[tuple[bytes | None, PBLink]]]] = []
 
     def enter(shard: CID) -> None:
-        # Two places in one trie hold different names, so a shard that comes twice is a trap.
+        # Different positions in a trie hold different names, so a repeated shard is malicious.
         if shard.multihash in seen or len(stack) + 1 == shape.max_depth:
             raise errors.Malformed(f"{shard} is a directory shard that comes twice or too deep")
         seen.add(shard.multihash)
@@ -277,15 +277,14 @@ def _shard_entries(load: Load, shard: CID, shape: hamt.Shape, seen: set[Multihas
 
 
 def walk(load: Load, root: CID, root_bytes: int = 0) -> Iterator[Visit]:
-    """Every block below a root, the root first, depth first in the order of links, each multihash once.
+    """Yield every block of a DAG once per multihash, root first, depth first in link order.
 
-    Leaves are not loaded; `root_bytes` is what is told of a root that is a raw block. Identity CIDs are no blocks and
-    are left out, what they link to is not. Bytes that are linked to both as raw and as dag-pb come twice, the second
-    time as a branch.
+    Leaves are not loaded; `root_bytes` is the size reported for a raw root. Identity CIDs are skipped, but their links
+    are followed. A block that is linked both as raw and as dag-pb may be yielded twice, the second time as a branch.
     """
     leaves: set[Multihash] = set()
     branches: set[Multihash] = set()
-    # (what, its size as its parent says, directories above, branches of the same file above)
+    # (CID, size claimed by the parent, directory depth, depth within the file)
     stack: list[tuple[CID, int, int, int]] = [(root, root_bytes, 0, 0)]
     while stack:
         cid, size, path_depth, file_depth = stack.pop()
@@ -317,7 +316,7 @@ def walk(load: Load, root: CID, root_bytes: int = 0) -> Iterator[Visit]:
 
 
 def children(cid: CID, block: Buffer) -> list[tuple[CID, int]]:
-    """What a branch links to, with the size that each link claims: bytes, in a leaf's case."""
+    """Return a branch's children with the size that each link claims, which for a leaf is its length."""
     return [(branch.child(cid, hash), tsize) for hash, _, tsize in branch.links_of(cid, block)]
 
 

@@ -1,6 +1,6 @@
-"""dag-json and dag-cbor: data with links in it (IPLD specs/codecs). What they say beside their links is their users'.
+"""Reads the links in dag-json and dag-cbor blocks (IPLD specs/codecs). Their other content is not interpreted.
 
-A link is `{"/": "CID"}` in one, tag 42 with the binary CID behind a zero byte in the other.
+A link is `{"/": "CID"}` in dag-json, and tag 42 with a zero byte and the binary CID in dag-cbor.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from p2pfs.core.ipld.cid import CID, DAG_CBOR
 from p2pfs.core.ipld.multihash import Buffer
 
 MAX_DEPTH = 400
-"""Lists and maps in each other."""
+"""Limit on the nesting of lists and maps."""
 _TAG_CID = 42
 _OTHER_TAGS = (*range(6), 25, *range(28, 31), *range(35, 38), 43, 52, 54, 100, 256, 258, 260, 261, 1004, 43000, 55799)
-"""Those that cbor2 makes something of: dates, patterns, values that hold themselves. dag-cbor has none of them."""
+"""Tags that cbor2 would interpret, such as dates, regular expressions and cyclic references. dag-cbor forbids them."""
 
 
 def parse(cid: CID, block: Buffer) -> tuple[Any, list[CID]]:
-    """What a block says, each link as a CID; and its links, in their order. Raises Malformed."""
+    """Return a block's value, with links as CIDs, and the list of its links in order. Raises Malformed."""
     links: list[CID] = []
     try:
         with _no_collector():
@@ -35,9 +35,9 @@ def parse(cid: CID, block: Buffer) -> tuple[Any, list[CID]]:
 
 
 def follow(cid: CID, block: Buffer, names: Sequence[bytes]) -> tuple[CID, int]:
-    """The first link on a path inside a block, and how many names lead there.
+    """Follow a path inside a block to the first link; return the link and the number of names consumed.
 
-    Raises NotFound when they lead nowhere, Unsupported when they end at a value that is no link.
+    Raises NotFound if the path does not exist, and Unsupported if it ends at a value that is not a link.
     """
     value, _ = parse(cid, block)
     for count, name in enumerate(names, 1):
@@ -82,7 +82,7 @@ def _parse_json(block: bytes, links: list[CID]) -> Any:
 
 @contextlib.contextmanager
 def _no_collector() -> Iterator[None]:
-    """A hostile block is a million small lists, and Python would look through all of them again and again: for 6 s."""
+    """Pause Python's garbage collector, which would spend 6 s rescanning a hostile block's million small lists."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:

@@ -1,8 +1,8 @@
-"""dag-pb, the codec of branches: a list of links and some data (IPLD specs/codecs/dag-pb).
+"""The dag-pb codec, used for branches: a list of links and some data (IPLD specs/codecs/dag-pb).
 
-The form is protobuf, `PBNode{2: repeated PBLink, 1: data}` and `PBLink{1: hash, 2: name, 3: tsize}`, written links
-first. What is written here is byte for byte what Kubo writes: the name is there even when it is empty, and so is
-tsize. Blocks from elsewhere are only ever read, and kept as they are.
+The format is protobuf, `PBNode{2: repeated PBLink, 1: data}` and `PBLink{1: hash, 2: name, 3: tsize}`, with the links
+first. The encoder matches Kubo byte for byte: name and tsize are written even when empty. Blocks from other sources are
+never re-encoded.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from p2pfs.core.ipld import varint
 from p2pfs.core.ipld.multihash import Buffer
 
 PBLink: TypeAlias = tuple[bytes, bytes, int]
-"""(hash, name, tsize): the binary CID, still to be decoded; an entry's name or empty; bytes of all that is below."""
+"""(hash, name, tsize): the undecoded binary CID, the entry's name if any, and the total size of the linked DAG."""
 
 MAX_BLOCK_BYTES = 2 * 1024 * 1024
-"""What Bitswap, Kubo's import and Helia take; so does p2pfs."""
+"""The largest block that Bitswap, Kubo's import, Helia and p2pfs accept."""
 MAX_LINKS = 65536
-"""No block of MAX_BLOCK_BYTES has so many links with a 32-byte digest."""
+"""More links with 32-byte digests than fit in MAX_BLOCK_BYTES."""
 
 _DATA = 0x0A
 _LINK = 0x12
@@ -30,7 +30,7 @@ _TSIZE = 0x18
 
 
 def encode_link(hash: bytes, name: bytes, tsize: int) -> bytes:
-    """One link with its tag and length, as it stands in a node."""
+    """Encode one link as a field of a node, with its tag and length."""
     body = b"\x0a%b%b\x12%b%b\x18%b" % (
         varint.encode(len(hash)), hash, varint.encode(len(name)), name, varint.encode(tsize)
     )
@@ -38,16 +38,17 @@ def encode_link(hash: bytes, name: bytes, tsize: int) -> bytes:
 
 
 def encode(links: Iterable[PBLink], data: bytes) -> bytes:
-    """A node. The links must be in order already: by name, bytewise, or as they follow each other in a file."""
+    """Encode a node. The links must already be sorted: bytewise by name, or in file order."""
     parts = [encode_link(*link) for link in links]
     parts.append(b"\x0a%b%b" % (varint.encode(len(data)), data))
     return b"".join(parts)
 
 
 def decode(block: Buffer) -> tuple[list[PBLink], bytes | None]:
-    """(links in the order in which they are stored, data if there is any). Raises Malformed.
+    """Return a node's links in stored order, and its data if it has any. Raises Malformed.
 
-    Takes data before or after the links, and links without name or tsize; refuses unknown and repeated fields.
+    Data may come before or after the links, and links may lack a name or tsize. Unknown and repeated fields are
+    rejected.
     """
     if len(block) > MAX_BLOCK_BYTES:
         raise errors.Malformed(f"a dag-pb block of {len(block)} bytes; the limit is {MAX_BLOCK_BYTES}")
@@ -76,7 +77,7 @@ def decode(block: Buffer) -> tuple[list[PBLink], bytes | None]:
 
 
 def _span(buf: bytes, pos: int, size: int) -> tuple[int, int]:
-    """Start and end of a field with a length, which begins at `pos`."""
+    """Return the start and end of the length-delimited field whose length is at `pos`."""
     if pos < size and buf[pos] < 128:
         start = pos + 1
         end = start + buf[pos]
@@ -89,7 +90,7 @@ def _span(buf: bytes, pos: int, size: int) -> tuple[int, int]:
 
 
 def _decode_link(buf: bytes, pos: int, end: int) -> PBLink:
-    # As this package and Kubo write it, with short fields: large directories have hundreds of thousands.
+    # Fast path for short links as p2pfs and Kubo write them: large directories have hundreds of thousands.
     if end - pos > 4 and buf[pos] == _HASH and 0 < (length := buf[pos + 1]) < 128:
         start = pos + 2 + length
         if start + 2 < end and buf[start] == _NAME and buf[start + 1] < 128:
@@ -107,7 +108,7 @@ def _decode_any_link(buf: bytes, pos: int, end: int) -> PBLink:
     last = 0
     while pos < end:
         tag = buf[pos]
-        # Canonical order is ascending, and every tag is one byte: comparing with the last finds repeats and disorder.
+        # Tags are single bytes in ascending order, so this finds both repeated and misordered fields.
         if tag <= last:
             raise errors.Malformed(f"a dag-pb link repeats or disorders its fields (tag {tag:#04x} at byte {pos})")
         last = tag

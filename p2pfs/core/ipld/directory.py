@@ -1,7 +1,7 @@
-"""Directories and symbolic links, as blocks.
+"""Builds the blocks of directories and symbolic links.
 
-A directory is one block whose links are its entries, sorted by name as bytes; past the profile's threshold it becomes
-a HAMT. The decision looks at names, CIDs and tsizes, never at how the entries arrived.
+A directory is one block whose links are its entries, sorted bytewise by name. Above the profile's threshold it becomes
+a HAMT. That decision depends only on names, CIDs and tsizes, not on the order of the input.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from p2pfs.core.ipld.multihash import multihash
 from p2pfs.core.ipld.profile import HAMT_THRESHOLD_BYTES, Profile
 
 MAX_NAME_BYTES = 255
-"""What file systems take."""
+"""The usual file system limit."""
 MAX_TARGET_BYTES = 4096
-"""PATH_MAX: no longer symbolic link can be made on Linux."""
+"""PATH_MAX: Linux cannot create a longer symbolic link."""
 
 
 class Entry(NamedTuple):
-    """A name in a directory, and what it stands for."""
+    """A directory entry: a name and the DAG that it links to."""
 
     name: bytes
     cid: CID
@@ -34,11 +34,10 @@ class Entry(NamedTuple):
 def build_directory(
     entries: Iterable[Entry], profile: Profile, attributes: bytes = b""
 ) -> tuple[Link, Iterator[Block]]:
-    """A directory of entries in any order: its link, and its blocks (children first, the root last).
+    """Build a directory from entries in any order. Return its link and its blocks, children first.
 
-    `attributes`: what `unixfs.encode_attributes` gave, or nothing.
-
-    Raises UsageError that names the entry: for a name that no file may have, and for one that is there twice.
+    `attributes` come from `unixfs.encode_attributes`, or are empty. Raises UsageError, naming the entry, for an invalid
+    or duplicate name.
     """
     links: list[PBLink] = sorted(((entry.cid.encode(), entry.name, entry.tsize) for entry in entries), key=_name)
     last = b""
@@ -56,7 +55,7 @@ def build_directory(
 
 
 def build_symlink(target: bytes, profile: Profile, attributes: bytes = b"") -> tuple[Link, Block]:
-    """A symbolic link; the target is kept as it is and never followed. Raises UsageError for one too long or empty."""
+    """Build a symbolic link with a verbatim target. Raises UsageError if that is empty, too long or contains NUL."""
     if not target or len(target) > MAX_TARGET_BYTES or b"\0" in target:
         raise errors.UsageError(f"a link to {show(target)}: a target has 1 to {MAX_TARGET_BYTES} bytes, and no NUL")
     block = _block(dagpb.encode((), unixfs.encode_symlink(target) + attributes), profile)
@@ -64,7 +63,7 @@ def build_symlink(target: bytes, profile: Profile, attributes: bytes = b"") -> t
 
 
 def check_name(name: bytes) -> None:
-    """Raises UsageError unless a directory may have an entry of this name."""
+    """Raise UsageError unless `name` is valid for a directory entry."""
     if not name:
         raise errors.UsageError("an entry of a directory has an empty name")
     if name in (b".", b".."):
@@ -80,7 +79,7 @@ def check_name(name: bytes) -> None:
 
 
 def show(name: bytes) -> str:
-    """A name for a message, on one line whatever is in it."""
+    """Quote a name for a message, always on one line."""
     return repr(name[:256].decode("utf-8", "backslashreplace"))
 
 
@@ -89,7 +88,7 @@ def _name(link: PBLink) -> bytes:
 
 
 def _size(links: list[PBLink], data: bytes, profile: Profile) -> int:
-    """What the threshold is compared with: the exact size of the plain block, or names and CIDs alone."""
+    """Return the size to compare with the HAMT threshold: the exact unsharded block, or only names and CIDs."""
     if not profile.counts_block_bytes:
         return sum(len(hash) + len(name) for hash, name, _ in links)
     length = varint.length

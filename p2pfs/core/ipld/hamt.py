@@ -1,8 +1,9 @@
-"""Directories too big for one block: a hash array mapped trie of shards (ipfs/specs unixfs.md, boxo ipld/unixfs/hamt).
+"""Sharded directories: a hash array mapped trie for those too big for one block (ipfs/specs unixfs.md).
 
-An entry's place is murmur3 x64 (first 64 bits, seed 0) of its name. With a fanout of 256, byte d of that hash is the
-bucket at depth d. A bucket of one entry is a link named "%02X" + the entry's name; a bucket of more is a link named
-"%02X" to a shard one level deeper. The set of entries alone decides the tree, so it is built from the sorted list.
+An entry is placed by the murmur3 x64 hash of its name (first 64 bits, seed 0), as in boxo ipld/unixfs/hamt. With a
+fanout of 256, byte d of that hash is the bucket at depth d. A bucket with one entry is a link named "%02X" + the
+entry's name; a bucket with more is a link named "%02X" to a shard one level deeper. The tree depends only on the set of
+entries, so it is built from a sorted list.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from p2pfs.core.ipld.multihash import multihash
 HASH_BITS = 64
 MIN_FANOUT = 8
 MAX_FANOUT = 1024
-"""Beyond it, readers have been made to reserve memory by a claim alone (CVE-2023-23625)."""
+"""Larger fanouts have been used to make readers allocate excessive memory (CVE-2023-23625)."""
 
 _HASH_BYTES = HASH_BITS // 8
 _PREFIXES = [b"%02X" % bucket for bucket in range(unixfs.FANOUT)]
@@ -31,16 +32,14 @@ _Hashed = tuple[bytes, PBLink]
 
 
 def name_hash(name: bytes) -> bytes:
-    """The 8 bytes that decide where an entry goes, the first byte first."""
+    """Return the 8-byte hash that places an entry; its first byte selects the top-level bucket."""
     return mmh3.hash64(name, x64arch=True, signed=False)[0].to_bytes(_HASH_BYTES, "big")
 
 
 def build(entries: list[PBLink], hash_code: int, attributes: bytes = b"") -> tuple[Link, list[Block]]:
-    """The root's link and all shards, children first, of entries with distinct names: (cid, name, tsize).
+    """Build a HAMT from (cid, name, tsize) with distinct names. Return the root's link and all shards, children first.
 
-    `attributes` are the directory's, so its root alone has them.
-
-    Raises UsageError when two names have the same hash.
+    The directory's `attributes` go into the root only. Raises UsageError if two names have the same hash.
     """
     hashed = sorted((name_hash(entry[1]), entry) for entry in entries)
     blocks: list[Block] = []
@@ -52,7 +51,7 @@ def _shard(
     hashed: list[_Hashed], start: int, stop: int, depth: int, hash_code: int, blocks: list[Block],
     attributes: bytes = b"",
 ) -> tuple[CID, int]:
-    """The shard of entries whose hashes agree in their first `depth` bytes; recursion ends after 8 levels."""
+    """Build the shard of entries whose hashes share their first `depth` bytes. It recurses at most 8 levels."""
     if depth == _HASH_BYTES:
         names = [name for _, (_, name, _) in hashed[start : start + 2]]
         raise errors.UsageError(f"the names {names[0]!r} and {names[1]!r} have the same hash; rename one of them")
@@ -78,17 +77,17 @@ def _shard(
 
 
 class Shape(NamedTuple):
-    """What a shard's fanout fixes."""
+    """The parameters that follow from a shard's fanout."""
 
     bits: int
-    """Bits of the hash that one level takes."""
+    """Hash bits consumed per level."""
     width: int
-    """Hex digits before a name."""
+    """Hex digits in a link name's prefix."""
     max_depth: int
 
 
 def shape_of(node: unixfs.UnixFs) -> Shape:
-    """Checks what a foreign shard claims, before anything is done with it. Raises Malformed."""
+    """Validate an untrusted shard's hash type and fanout, and return its shape. Raises Malformed."""
     fanout = node.fanout
     if node.hash_type != unixfs.HASH_MURMUR3:
         raise errors.Malformed(f"a directory shard with hash type {node.hash_type:#x}; only murmur3 (0x22) is known")
@@ -101,7 +100,8 @@ def shape_of(node: unixfs.UnixFs) -> Shape:
 
 
 def split_links(links: list[PBLink], shape: Shape) -> Iterator[tuple[bytes | None, PBLink]]:
-    """(entry name, or None for a deeper shard; link) of each link. Raises Malformed for what no shard can hold."""
+    """Yield (entry name, link) for each link; the name is None for a child shard. Raises Malformed for invalid links.
+    """
     prefixes = _prefixes(shape)
     if len(links) > len(prefixes):
         raise errors.Malformed(f"a directory shard with {len(links)} links and {len(prefixes)} buckets")
@@ -112,13 +112,13 @@ def split_links(links: list[PBLink], shape: Shape) -> Iterator[tuple[bytes | Non
         yield name[shape.width :] or None, link
 
 
-@lru_cache(maxsize=8)  # as many as there are fanouts
+@lru_cache(maxsize=8)  # one for each valid fanout
 def _prefixes(shape: Shape) -> frozenset[bytes]:
     return frozenset(b"%0*X" % (shape.width, bucket) for bucket in range(1 << shape.bits))
 
 
 def prefix_at(hash: bytes, depth: int, shape: Shape) -> bytes:
-    """The prefix that links of this hash have at a depth."""
+    """Return the link name prefix for this hash at a depth."""
     shift = HASH_BITS - shape.bits * (depth + 1)
     bucket = int.from_bytes(hash, "big") >> shift & ((1 << shape.bits) - 1)
     return b"%0*X" % (shape.width, bucket)

@@ -1,9 +1,11 @@
-"""Multihashes: a digest that says which hash made it (multiformats/multihash).
+"""Computes and parses multihashes: digests prefixed with their hash function (multiformats/multihash).
 
-`varint(code) varint(digest length) digest`. p2pfs reads four codes: sha2-256, blake3 (32 bytes each), sha2-512 (64) and
-identity (the data itself, at most 128 bytes). A hash that cannot be computed here cannot be verified here, so it is
-refused.
-The multihash, not the CID, names a block on disk: codec and CID version say how to read bytes, not which they are.
+The format is `varint(code) varint(digest length) digest`. p2pfs reads four codes: sha2-256 and blake3 (32 bytes),
+sha2-512 (64 bytes), and identity (the data itself, at most 128 bytes). Other hashes are rejected because they cannot be
+verified.
+
+Blocks on disk are keyed by multihash rather than CID, since the codec and CID version only say how to interpret the
+bytes.
 """
 
 from __future__ import annotations
@@ -21,15 +23,15 @@ from p2pfs.core.ipld.sha256 import sha256
 SHA2_256 = 0x12
 BLAKE3 = 0x1E
 SHA2_512 = 0x13
-"""Of blocks that others made."""
+"""Supported only for blocks made by other tools."""
 IDENTITY = 0x00
 HASHES: dict[str, int] = {"sha2-256": SHA2_256, "blake3": BLAKE3}
-"""The hashes that content can be stored under, by the name that the option `hash` takes."""
+"""The hashes available for new content, by their value of the `hash` option."""
 DIGEST_BYTES = 32
 SIZES = {SHA2_256: DIGEST_BYTES, BLAKE3: DIGEST_BYTES, SHA2_512: 64}
-"""Bytes of a digest, by the hash that a block may be named by."""
+"""The digest size of each hash that can identify a block."""
 MAX_IDENTITY_BYTES = 128
-"""The UnixFS specification's limit of data inside a CID."""
+"""The UnixFS specification's limit on data inside a CID."""
 
 Multihash: TypeAlias = bytes
 Buffer: TypeAlias = bytes | bytearray | memoryview
@@ -43,7 +45,7 @@ _OTHER_NAMES = {
 
 
 def multihash(code: int, data: Buffer) -> Multihash:
-    """The multihash of some bytes; the GIL is free meanwhile. Raises Malformed for a hash that is not known here."""
+    """Hash `data`, releasing the GIL. Raises Malformed for an unsupported hash."""
     if code == SHA2_256:
         return _SHA2_256_PREFIX + sha256(data).digest()
     if code == BLAKE3:
@@ -57,12 +59,12 @@ def multihash(code: int, data: Buffer) -> Multihash:
 
 @functools.lru_cache(64)
 def of_zeros(code: int, length: int) -> Multihash:
-    """The multihash of so many zeros: of the leaves that a hole in a file is cut into."""
+    """Return the multihash of `length` zero bytes, as in the leaves of a sparse file's holes."""
     return multihash(code, bytes(length))
 
 
 def matches(mh: Multihash, data: Buffer) -> bool:
-    """Are these the bytes that the multihash names? Raises Malformed for a hash that is not known here."""
+    """Return whether `data` has this multihash. Raises Malformed for an unsupported hash."""
     code = code_of(mh)
     if code == IDENTITY:
         return digest_of(mh) == data
@@ -70,9 +72,9 @@ def matches(mh: Multihash, data: Buffer) -> bool:
 
 
 def read(buf: bytes, pos: int) -> tuple[Multihash, int]:
-    """(multihash, position after it) out of a buffer.
+    """Decode the multihash at `pos`; return it and its end position.
 
-    Raises Malformed unless the hash is known here and the digest has the length which that hash has.
+    Raises Malformed unless the hash is supported and the digest has its correct length.
     """
     code, at = varint.decode(buf, pos)
     size, at = varint.decode(buf, at)
@@ -91,23 +93,23 @@ def read(buf: bytes, pos: int) -> tuple[Multihash, int]:
 
 
 def code_of(mh: Multihash) -> int:
-    """Which hash it is."""
+    """Return the code of the hash function."""
     return varint.decode(mh, 0)[0]
 
 
 def digest_of(mh: Multihash) -> bytes:
-    """The digest alone; for an identity hash, the data itself."""
+    """Return the bare digest, which for an identity hash is the data itself."""
     _, at = varint.decode(mh, 0)
     return mh[varint.decode(mh, at)[1] :]
 
 
 def shard_of(mh: Multihash) -> int:
-    """The shard, 0 to 4095: the first 12 bits of the digest (of any hash but identity)."""
+    """Return the shard, 0 to 4095: the first 12 bits of the digest. Not valid for identity hashes."""
     return mh[2] << 4 | mh[3] >> 4
 
 
 def name_of(code: int) -> str:
-    """A hash's name for messages."""
+    """Return a hash function's name for messages."""
     for name, known in (*HASHES.items(), ("sha2-512", SHA2_512), ("identity", IDENTITY)):
         if known == code:
             return name

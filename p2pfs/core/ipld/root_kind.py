@@ -1,4 +1,4 @@
-"""What a stored root is, at a glance: for long lists, where decoding each directory would take most of the time."""
+"""Finds a root's file type without decoding its links, which would dominate the time of long listings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _KINDS = {
 
 
 def kind_of(block: bytes) -> str | None:
-    """`file`, `directory` or `symlink` by a dag-pb block, whose links are passed over; None: something else."""
+    """Return `file`, `directory` or `symlink` for a dag-pb block, or None for anything else."""
     pos = 0
     try:
         while pos < len(block):

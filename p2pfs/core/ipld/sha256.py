@@ -1,6 +1,6 @@
-"""`hashlib.sha256`, or one that is faster where several threads hash at once.
+"""Provides a SHA-256 that is faster when several threads hash at once, falling back to `hashlib.sha256`.
 
-`_sha256.c` is made when p2pfs is installed, if there is a C compiler.
+`_sha256.c` is compiled when p2pfs is installed, if a C compiler is available.
 """
 
 from __future__ import annotations

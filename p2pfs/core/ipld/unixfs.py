@@ -1,7 +1,7 @@
-"""The UnixFS data message inside a dag-pb block: what kind of node it is, and a file's sizes (ipfs/specs unixfs.md).
+"""Encodes and decodes the UnixFS message in a dag-pb block: the node type and file sizes (ipfs/specs unixfs.md).
 
-Writing follows Kubo byte for byte: fields in the order of their numbers, blocksizes one by one (not packed), what is
-unset left out. Reading takes packed blocksizes too and skips unknown fields, as protobuf readers in Go do.
+The encoder matches Kubo byte for byte: fields are in numeric order, blocksizes are not packed, and unset fields are
+omitted. The decoder also accepts packed blocksizes and skips unknown fields, as Go's protobuf readers do.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ TYPE_NAMES = {
 }
 HASH_MURMUR3 = 0x22
 FANOUT = 256
-"""What Kubo and the profile write; others are read."""
+"""The fanout that Kubo and p2pfs write. Other values can be read."""
 DIRECTORY_DATA = b"\x08\x01"
 _SHARD_BEGIN, _SHARD_END = b"\x08\x05\x12", b"\x28\x22\x30" + varint.encode(FANOUT)
 MAX_SIZES = 65536
-"""As many as a block has links."""
+"""The same as the limit on a block's links."""
 MODE_BITS = 0o7777
 _SECONDS_BITS = 64
 
 
 class UnixFs(NamedTuple):
-    """A decoded data message. Optional fields that are absent are None (0 for the two of a shard)."""
+    """A decoded UnixFS message. Absent optional numbers are None, except `hash_type` and `fanout`, which are 0."""
 
     type: int
     data: bytes = b""
@@ -47,9 +47,9 @@ class UnixFs(NamedTuple):
 
 
 def encode_attributes(mode: int | None, mtime: tuple[int, int]) -> bytes:
-    """What ends a message that keeps them: the 12 bits of the rights, and seconds and nanoseconds (UnixFS 1.5).
+    """Encode the fields that end a message with attributes: 12 permission bits and the mtime (UnixFS 1.5).
 
-    A symbolic link has no rights of its own: None.
+    `mode` is None for a symbolic link, which has no permissions of its own.
     """
     seconds, nanoseconds = mtime
     time = b"\x08" + varint.encode(seconds % (1 << _SECONDS_BITS))
@@ -60,7 +60,7 @@ def encode_attributes(mode: int | None, mtime: tuple[int, int]) -> bytes:
 
 
 def encode_file(blocksizes: Sequence[int]) -> bytes:
-    """The message of a branch of a file: the file bytes below each child, and their sum."""
+    """Encode a file branch: the content size below each child, and their sum."""
     parts = [b"\x08\x02\x18", varint.encode(sum(blocksizes))]
     for size in blocksizes:
         parts += (b"\x20", varint.encode(size))
@@ -68,25 +68,25 @@ def encode_file(blocksizes: Sequence[int]) -> bytes:
 
 
 def encode_whole_file(data: bytes) -> bytes:
-    """The message of a file that is in it, as Kubo writes it without raw leaves."""
+    """Encode a file with inline data, as Kubo does without raw leaves."""
     inline = b"\x12%b%b" % (varint.encode(len(data)), data) if data else b""
     return b"\x08\x02%b\x18%b" % (inline, varint.encode(len(data)))
 
 
 def encode_symlink(target: bytes) -> bytes:
-    """The message of a symbolic link (no filesize: old js-ipfs wrote one, and that is another CID)."""
+    """Encode a symbolic link. It has no filesize; old js-ipfs wrote one, which gives a different CID."""
     return b"\x08\x04\x12" + varint.encode(len(target)) + target
 
 
 def encode_shard(bitfield: int) -> bytes:
-    """The message of a directory shard; bit i of the field says that bucket i is taken."""
+    """Encode a HAMT shard. Bit i of `bitfield` is set if bucket i is occupied."""
     field = bitfield.to_bytes((bitfield.bit_length() + 7) // 8, "big")
     return _SHARD_BEGIN + varint.encode(len(field)) + field + _SHARD_END
 
 
 def decode(data: bytes) -> UnixFs:
-    """Any data message. Raises Malformed."""
-    # As `encode_shard` makes it: a large directory has tens of thousands.
+    """Decode any UnixFS message. Raises Malformed."""
+    # Fast path for the output of `encode_shard`: a large directory has tens of thousands of shards.
     if data.startswith(_SHARD_BEGIN) and data.endswith(_SHARD_END) and len(data) - 9 == data[3] < 128:
         return UnixFs(TYPE_SHARD, data[4:-5], None, [], HASH_MURMUR3, FANOUT)
     scalars: dict[int, int] = {}

@@ -3,7 +3,7 @@
 - multiformats (CID, multihash, CAR frame lengths): shortest form only, at most 9 bytes, below 2^63.
 - protobuf (dag-pb, UnixFS): longer forms of the same number are allowed, at most 10 bytes, below 2^64.
 
-Both raise Malformed and nothing else, whatever the bytes.
+Both decoders raise only Malformed, whatever the input.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _SHORT = [bytes([value]) for value in range(128)]
 
 
 def encode(value: int) -> bytes:
-    """The shortest form of a number from 0 to 2^64 - 1."""
+    """Encode a number from 0 to 2^64 - 1 in its shortest form."""
     if value < 128:
         return _SHORT[value]
     out = bytearray()
@@ -28,12 +28,12 @@ def encode(value: int) -> bytes:
 
 
 def length(value: int) -> int:
-    """How many bytes `encode` makes of a number."""
+    """Return the encoded size of a number in bytes."""
     return (value.bit_length() + 6) // 7 or 1
 
 
 def decode(buf: bytes, pos: int) -> tuple[int, int]:
-    """(number, position after it) in the multiformats dialect."""
+    """Decode a multiformats varint at `pos`; return its value and end position."""
     value, end = _decode(buf, pos, MAX_BYTES)
     if end - pos > 1 and not buf[end - 1]:
         raise errors.Malformed(f"a varint at byte {pos} is longer than it needs to be")
@@ -41,7 +41,7 @@ def decode(buf: bytes, pos: int) -> tuple[int, int]:
 
 
 def decode_protobuf(buf: bytes, pos: int) -> tuple[int, int]:
-    """(number, position after it) in the protobuf dialect."""
+    """Decode a protobuf varint at `pos`; return its value and end position."""
     value, end = _decode(buf, pos, MAX_PROTOBUF_BYTES)
     if value >> 64:
         raise errors.Malformed(f"the varint at byte {pos} is over 64 bits")

@@ -52,7 +52,7 @@ class HybridClock:
         return self._last
 
     def observe(self, stamp: int, now_ms: int) -> None:
-        """Advance to another node's stamp, by at most MAX_FOLLOW_MS. Raises Refused if it is over a day ahead."""
+        """Follow another node's stamp up to MAX_FOLLOW_MS past `now_ms`. Raises Refused if it is over a day ahead."""
         ahead_ms = ms_of(stamp) - now_ms
         if ahead_ms > MAX_AHEAD_MS:
             raise errors.Refused(

@@ -144,7 +144,7 @@ def split_digests(body: bytes) -> set[bytes]:
     return {body[start : start + DIGEST_BYTES] for start in range(0, len(body), DIGEST_BYTES)}
 
 
-# --- tombstone lifetime ---
+# --- tombstone lifetime --------------------------------------------------------------------------------
 
 def horizon_ms(now_ms: int, life_s: float) -> int:
     """Return the time before which tombstones may be purged: `life_s` ago, rounded down so that all nodes agree.
@@ -207,7 +207,7 @@ def check_name(name: str) -> str:
     return name
 
 
-# --- field validation for received records ---
+# --- field validation for received records -------------------------------------------------------------
 
 def _bad(field: str, value: object) -> errors.ProtocolError:
     return errors.ProtocolError(f"a catalog record's {field} cannot be {ascii(value)[:60]}")

@@ -1,4 +1,4 @@
-"""The words of a protocol line: one encoder and one decoder for each type of argument."""
+"""Encoders and decoders for the argument types of a protocol line."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ def _decode_end(word: str) -> int | None:
 
 
 def encode_text(value: str | bytes) -> str:
-    """Percent-encode to one printable word. Undecodable bytes of file names travel as surrogates.
+    """Percent-encode a value as one printable word. Surrogate escapes in file names become their original bytes.
 
-    Raises UsageError for text with other surrogates, which stands for no bytes.
+    Raises UsageError for other surrogates, which represent no bytes.
     """
     try:
         raw = value if isinstance(value, bytes) else value.encode("utf-8", "surrogateescape")
@@ -34,16 +34,16 @@ def encode_text(value: str | bytes) -> str:
 
 
 BAD_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
-"""A % that encodes nothing."""
+"""Matches a % that is not followed by two hex digits."""
 
 
 def decode_text(word: str) -> str:
-    """The text behind a word; ``%`` alone is the empty text. Raises ProtocolError."""
+    """Decode a word to text; ``%`` alone is the empty string. Raises ProtocolError."""
     return decode_bytes(word).decode("utf-8", "surrogateescape")
 
 
 def decode_bytes(word: str) -> bytes:
-    """The bytes behind a word; ``%`` alone is none. Raises ProtocolError."""
+    """Decode a word to bytes; ``%`` alone is empty. Raises ProtocolError."""
     if word == "%":
         return b""
     if BAD_ESCAPE.search(word):
@@ -65,7 +65,7 @@ def _decode_mode(word: str) -> str:
 
 
 class Type(NamedTuple):
-    """How an argument looks on the line."""
+    """An argument type and its wire encoding."""
 
     name: str
     encode: Callable[[Any], str]

@@ -1,4 +1,4 @@
-"""Several small blocks in one body (PUTS, GETS, READS, DISCARD), and what became of each (the answer to PUTS).
+"""Encodes batches of small blocks (PUTS, GETS, READS, DISCARD) and the per-block results of PUTS.
 
     blocks    = *( CID SP length LF bytes )
     tokens    = CID SP token *( LF CID SP token )
@@ -14,23 +14,23 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 
 MOST = 128
-"""Blocks in one body; together they have at most `wire.MAX_MESSAGE` bytes, their heads included."""
+"""Limit on the blocks in one body. With their headers they also must fit in `wire.MAX_MESSAGE`."""
 MAX_TOKENS = 4096
-"""Lines of a DISCARD."""
+"""Limit on the lines of a DISCARD."""
 BYTES = 512 * 1024
-"""What a body of blocks is filled up to by who makes one."""
+"""The size up to which senders fill a batch."""
 HEAD_BYTES = 160
-"""No head of a block is longer."""
+"""Limit on the size of a block's header line."""
 _TEXT_CHARS = 300
 
 
 def weight(size: int) -> int:
-    """What a block of that size adds to a batch that weighs at most `BYTES`, so that it has at most `MOST` of them."""
+    """Return a block's cost against the `BYTES` budget. Its minimum keeps a batch within `MOST` blocks."""
     return max(BYTES // MOST, size + HEAD_BYTES)
 
 
 def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
-    """Blocks as a body."""
+    """Encode blocks as a message body."""
     pieces: list[bytes | memoryview] = []
     for cid, data in blocks:
         pieces += (b"%s %d\n" % (str(cid).encode("ascii"), len(data)), data)
@@ -38,7 +38,7 @@ def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
 
 
 def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
-    """The blocks of a body, unverified, as views of it. Raises ProtocolError and its children."""
+    """Return a body's blocks as unverified views into it. Raises ProtocolError or a subclass."""
     blocks: list[tuple[CID, memoryview]] = []
     at = 0
     while at < len(body):
@@ -58,12 +58,12 @@ def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
 
 
 def pack_cids(cids: Iterable[CID]) -> bytes:
-    """A list of CIDs as a body: one a line."""
+    """Encode CIDs, one per line."""
     return "\n".join(map(str, cids)).encode("ascii")
 
 
 def unpack_cids(body: bytes, most: int) -> list[CID]:
-    """The CIDs of a body. Raises ProtocolError and its children."""
+    """Decode at most `most` CIDs. Raises ProtocolError or a subclass."""
     words = body.split(b"\n")
     if len(words) > most:
         raise errors.TooBig(f"{len(words)} CIDs, at most {most}")
@@ -71,12 +71,12 @@ def unpack_cids(body: bytes, most: int) -> list[CID]:
 
 
 def pack_tokens(tokens: Iterable[tuple[CID, int]]) -> bytes:
-    """Blocks with their age tokens as the body of a DISCARD: one a line."""
+    """Encode a DISCARD body: one CID and age token per line."""
     return "\n".join(f"{cid} {token}" for cid, token in tokens).encode("ascii")
 
 
 def unpack_tokens(body: bytes) -> list[tuple[CID, int]]:
-    """The blocks and age tokens of a body. Raises ProtocolError and its children."""
+    """Decode a DISCARD body into CIDs and age tokens. Raises ProtocolError or a subclass."""
     rows = body.split(b"\n")
     if len(rows) > MAX_TOKENS:
         raise errors.TooBig(f"{len(rows)} blocks to discard, at most {MAX_TOKENS}")
@@ -90,7 +90,7 @@ def unpack_tokens(body: bytes) -> list[tuple[CID, int]]:
 
 
 def parse_cid(word: bytes) -> CID:
-    """A CID in a body. Raises ProtocolError."""
+    """Parse a CID from a message body. Raises ProtocolError."""
     try:
         return CID.parse(word.decode("ascii"))
     except (errors.BadCid, UnicodeDecodeError):
@@ -98,7 +98,7 @@ def parse_cid(word: bytes) -> CID:
 
 
 def format_outcome(outcome: int | errors.P2pfsError | None) -> bytes:
-    """What became of a put: its age token when it is new, None when it was there, or why it failed."""
+    """Encode a put's result: the age token of a new block, None for an existing one, or the error."""
     if outcome is None:
         return b"old"
     if isinstance(outcome, int):
@@ -107,7 +107,7 @@ def format_outcome(outcome: int | errors.P2pfsError | None) -> bytes:
 
 
 def parse_outcome(text: bytes) -> int | errors.P2pfsError | None:
-    """The opposite. Raises ProtocolError for what is none of the three."""
+    """Decode what `format_outcome` wrote. Raises ProtocolError for anything else."""
     word, _, rest = text.partition(b" ")
     if text == b"old":
         return None
@@ -122,12 +122,12 @@ def parse_outcome(text: bytes) -> int | errors.P2pfsError | None:
 
 
 def format_outcomes(outcomes: Iterable[int | errors.P2pfsError | None]) -> bytes:
-    """A line for each."""
+    """Encode results, one per line."""
     return b"\n".join(map(format_outcome, outcomes))
 
 
 def parse_outcomes(body: bytes, count: int) -> list[int | errors.P2pfsError | None]:
-    """Just so many of them. Raises ProtocolError."""
+    """Decode exactly `count` results. Raises ProtocolError."""
     lines = body.split(b"\n")
     if len(lines) != count:
         raise errors.ProtocolError(f"{len(lines)} lines tell what became of {count} blocks")

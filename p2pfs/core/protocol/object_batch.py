@@ -1,4 +1,4 @@
-"""Many small things in one message, each a JSON value that may have bytes with it (WRITE, OBJECTS).
+"""Encodes batches of small objects (WRITE, OBJECTS). Each item, a `Parcel`, is a JSON value with optional bytes.
 
     parcels = JSON list of [value, length, or null without bytes] LF all the bytes
 """
@@ -12,18 +12,18 @@ from p2pfs import errors
 from p2pfs.core.protocol import wire
 
 MOST = 128
-"""In one message."""
+"""Limit on the items in one message."""
 Parcel = tuple[Any, bytes | memoryview | None]
 
 
 def pack(parcels: Sequence[Parcel]) -> bytes:
-    """Parcels as a body."""
+    """Encode items as a message body."""
     head = wire.dump_json([[value, None if data is None else len(data)] for value, data in parcels])
     return b"".join((head, b"\n", *(data for _, data in parcels if data is not None)))
 
 
 def unpack(body: bytes) -> list[tuple[Any, memoryview | None]]:
-    """The parcels of a body, their bytes as views of it. Raises ProtocolError, TooBig."""
+    """Decode a body into items whose bytes are views into it. Raises ProtocolError or TooBig."""
     at = body.find(b"\n") + 1
     rows = wire.parse_json(body[:at], list)
     if len(rows) > MOST:

@@ -1,6 +1,6 @@
-"""What one node, or a client, can ask another: a row for each verb. How a line is written: `core.protocol.wire`.
+"""The table of requests (verbs) that clients and nodes can send. Their encoding is in `core.protocol.wire`.
 
-docs/PROTOCOL.md is the normative text; a test keeps its verb list equal to `VERBS`. A new verb is one row here and one
+docs/PROTOCOL.md is normative; a test keeps its verb list equal to `VERBS`. A new verb needs one row here and one
 handler in `p2pfs/node/handlers/table.py`.
 """
 
@@ -13,40 +13,40 @@ from p2pfs.core.protocol.arguments import CID_WORD, END, INT, MODE, TEXT, Type
 
 MAX_BLOCK = 2 * 1024 * 1024
 MAX_SMALL = 64 * 1024
-"""Bytes of a small file or block: such travel together."""
+"""Size limit of a small file or block, which is sent in batches."""
 MAX_MESSAGE = 1024 * 1024
-"""Bytes of a body that is a message (JSON, lists of CIDs), not a block."""
+"""Size limit of a body that is a message (JSON or a list of CIDs) rather than a block."""
 MAX_PART = 1024 * 1024
-"""Bytes of one PART, in requests and replies."""
+"""Size limit of one PART, in requests and responses."""
 
 
 class Verb(NamedTuple):
-    """One row: a request, or a record inside a request that streams."""
+    """The definition of a request, or of a record inside a streaming request."""
 
     name: str
     args: tuple[tuple[str, Type], ...]
     needs: Right
-    """The rights without which it is refused."""
+    """The rights that the caller must have."""
     help: str
     max_body: int | None = None
-    """Largest body in bytes; None: the line has no length and no body follows."""
+    """The body's size limit in bytes. If None, the line has no length and no body follows."""
     is_control: bool = False
-    """Small and urgent: travels on the peer's control connection, which bulk cannot starve."""
+    """The request is small and urgent, and uses the peer's control connection, which bulk transfers cannot starve."""
     takes_descriptor: bool = False
-    """An open file comes with the line."""
+    """A file descriptor is passed with the line."""
     streams_in: bool = False
     streams_out: bool = False
 
 
 def table(*rows: Verb) -> dict[str, Verb]:
-    """Rows by their names."""
+    """Index verbs by name."""
     return {row.name: row for row in rows}
 
 
 READ, STORE, ADMINISTER, MEMBER, LOCAL = Right.READ, Right.STORE, Right.ADMINISTER, Right.MEMBER, Right.LOCAL
 
 VERBS: dict[str, Verb] = table(
-    # between members, and for whoever checks a node by hand
+    # Between members, and for checking a node by hand.
     Verb("HELLO", (("version", TEXT), ("id", TEXT), ("instance", TEXT), ("time_ms", INT)), READ,
          "first words: who calls; the answer says who listens", is_control=True),
     Verb("PING", (), MEMBER, "SWIM probe; rows of news in both directions", MAX_MESSAGE, is_control=True),
@@ -77,7 +77,7 @@ VERBS: dict[str, Verb] = table(
          MAX_MESSAGE, is_control=True),
     Verb("HEALTH", (), MEMBER, "what this node's audit found: how many blocks lack copies, and what is left to do",
          is_control=True),
-    # for users: the control socket, and clients with a certificate
+    # For users, over the control socket or with a client certificate.
     Verb("STORE", (), STORE, "keep a file, directory or stream, and pin it", MAX_MESSAGE, streams_in=True,
          streams_out=True),
     Verb("READ", (("ref", TEXT), ("offset", INT), ("length", END)), READ, "bytes of a file", streams_out=True),

@@ -1,12 +1,12 @@
-"""The wire protocol's grammar: the codec of request, record and reply lines. The verbs: `core/protocol/verbs.py`.
+"""Encodes and parses the request, record and reply lines of the wire protocol. Verbs are in `core/protocol/verbs.py`.
 
-Sans-I/O: lines in, values out. Bodies never pass through here, they go from socket to buffer directly
-(`net/stream.py`). docs/PROTOCOL.md is the normative text.
+This module does no I/O. Bodies bypass it and go directly from socket to buffer (`net/stream.py`). docs/PROTOCOL.md is
+normative.
 
     request   VERB word... [length] CRLF [length bytes]
-    reply     PART length CRLF bytes          (streaming verbs: none, one or many, before the last line)
-              OK length CRLF bytes            (last line: done)
-              ERR TOKEN text CRLF             (last line: not done; token of `p2pfs.errors`)
+    reply     PART length CRLF bytes          (streaming verbs: any number, before the last line)
+              OK length CRLF bytes            (last line: success)
+              ERR TOKEN text CRLF             (last line: failure, with a token from `p2pfs.errors`)
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from p2pfs.core.protocol.verbs import Verb as Verb
 
 VERSION = "p2pfs/1"
 MAX_LINE = 8192
-"""Bytes of a line, its CRLF included."""
+"""Size limit of a line, including its CRLF."""
 MAX_LENGTH_DIGITS = 10
 
 
@@ -53,7 +53,7 @@ RECORDS: dict[str, Verb] = table(
     Verb("DROP", (), STORE, "instead of a file's END: it is not kept, and may follow anew"),
     Verb("LIVE", (), STORE, "before all others: files whose descriptors come may be written to, or not be readable"),
 )
-"""Lines inside a STORE or IMPORT request. Their rights are looked at where the request's are."""
+"""The records inside a STORE or IMPORT request. Their rights are checked in the same place as the request's."""
 
 
 class Line(NamedTuple):
@@ -62,13 +62,13 @@ class Line(NamedTuple):
     verb: Verb
     args: tuple[Any, ...]
     length: int
-    """Bytes of the body that follow; 0 where the verb has none."""
+    """Size of the body that follows; 0 if the verb has none."""
 
 
 def format_line(verb: Verb, *args: Any, length: int | None = None) -> bytes:
-    """The line for a request or record, CRLF included.
+    """Encode a request or record line, including CRLF.
 
-    Raises UsageError when it would be longer than MAX_LINE (a name or REF that is too long).
+    Raises UsageError if it would exceed MAX_LINE because a name or REF is too long.
     """
     words = [verb.name]
     words += [kind.encode(value) for (_, kind), value in zip(verb.args, args, strict=True)]
@@ -81,17 +81,17 @@ def format_line(verb: Verb, *args: Any, length: int | None = None) -> bytes:
 
 
 def format_record(name: str, *args: Any, body: bytes | None = None) -> bytes:
-    """A record as a whole, by its name."""
+    """Encode the named record with its body."""
     return format_line(RECORDS[name], *args, length=None if body is None else len(body)) + (body or b"")
 
 
 def parse_request(line: bytes) -> Line:
-    """A request line, with or without its line end. Raises ProtocolError and its children only."""
+    """Parse a request line, with or without its line ending. Raises only ProtocolError and its subclasses."""
     return _parse_line(line, VERBS)
 
 
 def parse_record(line: bytes) -> Line:
-    """A record line inside a streaming request. Raises ProtocolError and its children only."""
+    """Parse a record line of a streaming request. Raises only ProtocolError and its subclasses."""
     return _parse_line(line, RECORDS)
 
 
@@ -126,27 +126,27 @@ def _parse_length(word: str, limit: int, what: str) -> int:
     return length
 
 
-# --- replies -----------------------------------------------------------------------------------------
+# --- replies -------------------------------------------------------------------------------------------
 
 class Reply(NamedTuple):
-    """A parsed reply line that is no error: is it the last one, and how many bytes follow."""
+    """A parsed OK or PART line: whether it is the last, and how many bytes follow."""
 
     is_last: bool
     length: int
 
 
 def format_ok(length: int = 0) -> bytes:
-    """The last line of a request that was done."""
+    """Encode the last line of a successful reply."""
     return b"OK %d\r\n" % length
 
 
 def format_part(length: int) -> bytes:
-    """The line before the next bytes of a streaming verb; the same in requests and replies."""
+    """Encode the header of the next part of a streaming request or reply."""
     return b"PART %d\r\n" % length
 
 
 def format_error(error: errors.P2pfsError) -> bytes:
-    """The last line of a request that was not done. The message is cut to what a line holds."""
+    """Encode the last line of a failed reply, truncating the message to fit."""
     line = f"ERR {error.token} {encode_message(str(error))}"[: MAX_LINE - 2]
     if cut := BAD_ESCAPE.search(line):
         line = line[: cut.start()]
@@ -154,14 +154,14 @@ def format_error(error: errors.P2pfsError) -> bytes:
 
 
 def encode_message(message: str) -> str:
-    """Text for people, on one line: readable as it stands, what is not printable ASCII percent-encoded."""
+    """Encode a human-readable message on one line, percent-encoding whatever is not printable ASCII."""
     return quote(message.encode("utf-8", "replace"), safe=" !\"#$&'()*+,-./:;<=>?@[\\]^_`{|}~")
 
 
 def parse_reply(line: bytes, max_body: int = MAX_BLOCK) -> Reply:
-    """A reply line. Raises the error that an ERR line stands for, or ProtocolError for anything else.
+    """Parse a reply line. Raises the error that an ERR line carries, or ProtocolError if the line is invalid.
 
-    `max_body` is for the last line; a PART has its own limit.
+    `max_body` limits the body of the last line; a PART has its own limit.
     """
     kind, *words = _split(line)
     if kind == "ERR" and words:
@@ -171,13 +171,13 @@ def parse_reply(line: bytes, max_body: int = MAX_BLOCK) -> Reply:
     return Reply(kind == "OK", _parse_length(words[0], max_body if kind == "OK" else MAX_PART, kind))
 
 
-# --- messages ----------------------------------------------------------------------------------------
+# --- messages ------------------------------------------------------------------------------------------
 
 J = TypeVar("J", dict[str, Any], list[Any])
 
 
 def parse_json(body: bytes, shape: type[J]) -> J:
-    """A message body: UTF-8 JSON of the wanted outer shape. Raises ProtocolError for anything else."""
+    """Parse a body as UTF-8 JSON whose top-level type is `shape`. Raises ProtocolError otherwise."""
     try:
         value = _DECODER.decode(body.decode("utf-8"))
     except (ValueError, RecursionError) as error:
@@ -194,15 +194,15 @@ def _refuse_constant(name: str) -> None:
 def _finite(text: str) -> float:
     value = float(text)
     if math.isinf(value):
-        _refuse_constant(text)  # 1e999 is Infinity in other words
+        _refuse_constant(text)  # 1e999 parses as infinity.
     return value
 
 
-# NaN and Infinity, which Python would take, are no JSON, and no comparison with them is what it seems.
+# Python accepts NaN and Infinity, but they are not JSON and would defeat range checks.
 _DECODER = json.JSONDecoder(parse_constant=_refuse_constant, parse_float=_finite)
 _ENCODER = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 
 
 def dump_json(value: Any) -> bytes:
-    """Compact JSON; file names with undecodable bytes keep them as escaped surrogates."""
+    """Encode compact JSON. Undecodable bytes in file names are kept as escaped surrogates."""
     return _ENCODER.encode(value).encode("ascii")

@@ -80,7 +80,7 @@ class Leader:
         self._since_s = now_s
         self._copies: dict[str, FollowerProgress] = {}
 
-    # --- state ---
+    # --- state -----------------------------------------------------------------------------------------
 
     def _most_have(self, values: Mapping[str, float], mine: float) -> float:
         """Return the largest value that a majority of the voters has reached."""
@@ -146,7 +146,7 @@ class Leader:
         is_level = all(id in self._copies and self._copies[id].match >= log.level.seq for id in news)
         return self.wanted if is_settled and is_level else ()
 
-    # --- messages ---
+    # --- messages --------------------------------------------------------------------------------------
 
     def appends(self, now_s: float) -> Iterable[tuple[str, AppendEntries]]:
         """Yield the new entries and heartbeats that are due, each with its recipient."""

@@ -91,7 +91,9 @@ class TimeoutNow(NamedTuple):
 
 
 Message: TypeAlias = RequestVote | VoteResponse | AppendEntries | AppendResponse | TimeoutNow
-_KINDS: dict[str, type[Message]] = {"ask": RequestVote, "vote": VoteResponse, "append": AppendEntries, "answer": AppendResponse, "stand": TimeoutNow}
+_KINDS: dict[str, type[Message]] = {
+    "ask": RequestVote, "vote": VoteResponse, "append": AppendEntries, "answer": AppendResponse, "stand": TimeoutNow,
+}
 _OPTIONAL = {"before_hash": 0, "first": 0, "applied": 0, "flush_ms": 0, "is_partial": False, "is_sole_voter": False}
 """Older versions neither send nor read these fields. They are omitted when they have these values."""
 _NAMES = {kind: name for name, kind in _KINDS.items()}

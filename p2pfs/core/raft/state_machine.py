@@ -145,7 +145,7 @@ class Raft:
         self._heard_s = now_s
         self._wait(now_s)
 
-    # --- state ---
+    # --- state -----------------------------------------------------------------------------------------
 
     @property
     def level(self) -> AppliedState:
@@ -214,7 +214,7 @@ class Raft:
         """Return the voters that a leader could `transfer` to, best first."""
         return self._office.responsive(now_s) if self._office else []
 
-    # --- events ---
+    # --- events ----------------------------------------------------------------------------------------
 
     def tick(self, now_s: float) -> Step:
         """Run the election and heartbeat timers."""
@@ -356,7 +356,9 @@ class Raft:
             return Step()
         if isinstance(message, RequestVote):
             self._be_asked(now_s, sender, message)
-        elif message.term > self.term and not (isinstance(message, VoteResponse) and message.is_trial and message.is_given):
+        elif message.term > self.term and not (
+            isinstance(message, VoteResponse) and message.is_trial and message.is_given
+        ):
             self._follow(message.term, "", now_s)
         if isinstance(message, AppendEntries):
             return self._be_told(now_s, sender, message)
@@ -369,7 +371,7 @@ class Raft:
             self._stand(now_s, is_trial=False, is_bidden=True)
         return self._step(now_s)
 
-    # --- elections ---
+    # --- elections -------------------------------------------------------------------------------------
 
     @property
     def _may_stand(self) -> bool:
@@ -470,7 +472,9 @@ class Raft:
         first_command = self._report_loss(partial) if (partial := self._voters_with_losses()) else b""
         self._votes.clear()
         self.leader, self.is_partial, self._has_stood = self.id, False, False
-        self._office = Leader(self.id, self.term, self._log, self._timing, now_s, int(HASH_MASK * self._chance.random()))
+        self._office = Leader(
+            self.id, self.term, self._log, self._timing, now_s, int(HASH_MASK * self._chance.random())
+        )
         self._new += (self._log.append(self.term, self._office.salt, first_command, voters),)
 
     def _voters_with_losses(self) -> set[str]:
@@ -482,7 +486,7 @@ class Raft:
             return self._partial_votes | {_unnamed(self.id)}
         return self._partial_votes if len(self._partial_votes | absent) > len(self.voters) // 2 else set()
 
-    # --- log replication ---
+    # --- log replication -------------------------------------------------------------------------------
 
     def _be_told(self, now_s: float, sender: str, append: AppendEntries) -> Step:
         """Handle AppendEntries: accept the entries if they continue the local log, and respond."""
@@ -500,7 +504,9 @@ class Raft:
             if self.is_partial or self.contradicts(append):
                 return self.give_up(append.term)
             is_taken, seq = self._append(sender, append)
-        self._messages.append((sender, AppendResponse(self.term, is_taken, seq, append.sent_s, self.level.seq, self.flush_ms)))
+        self._messages.append(
+            (sender, AppendResponse(self.term, is_taken, seq, append.sent_s, self.level.seq, self.flush_ms))
+        )
         return self._step(now_s)
 
     def _append(self, sender: str, append: AppendEntries) -> tuple[bool, int]:

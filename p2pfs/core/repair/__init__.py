@@ -1,1 +1,1 @@
-"""Decisions and schedules of audit and scrub."""
+"""Repair policy: what the audit and the scrub do, and when."""

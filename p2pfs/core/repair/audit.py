@@ -1,10 +1,12 @@
-"""What the audit decides about each block: pure, so that a simulator can run it with any views and interleavings.
+"""Decides whether a node should fetch, drop, count or garbage-collect a block.
 
-The audit compares what the catalog wants with what is on this disk. Every node decides for itself, by its own view of
-the membership, which may be outdated. That is safe because nothing here removes a block: `GIVE_UP` and `COLLECT` only
-name candidates. A surplus block goes when as many others as should hold it say that they do, asked after its age token
-was read. The question renews their copies, so of nodes that each rely on others one keeps its own: if all dropped
-theirs, each would have asked before the next one read its token, all around the circle.
+The audit compares the live set with the local disk. The logic is pure, so a simulator can run it with arbitrary views
+and interleavings. Each node decides from its own, possibly stale, view of the membership. That is safe because nothing
+here deletes a block: `GIVE_UP` and `COLLECT` only mark candidates.
+
+A surplus replica is deleted once enough other nodes confirm that they hold the block, and they are asked after its age
+token was read. The query renews their replicas, so among nodes that rely on each other at least one keeps its own. For
+all to delete, each would have had to ask before the next one read its token, which is impossible in a cycle.
 """
 
 from __future__ import annotations
@@ -18,53 +20,54 @@ from p2pfs.core.ipld.multihash import Multihash
 
 
 class Live(NamedTuple):
-    """A block that a pin wants."""
+    """A block in the live set."""
 
     block: Multihash
     copies: int
-    """As many as the most demanding pin says. 0: only removed pins want it; it is kept, but not repaired."""
+    """The highest replica count among its pins. If 0, only removed pins refer to it: it is kept but not repaired."""
     size: int
-    """In bytes."""
+    """Size in bytes."""
     is_branch: bool
 
 
 class Stand(NamedTuple):
-    """Where a node stands in one shard, by its view of the membership."""
+    """A node's view of one shard's placement."""
 
     me: str
     order: tuple[str, ...]
-    """The members that take part in placement, in rank order; dead ones too until `out_after`."""
+    """The members that take part in placement, in rank order. Dead ones are included until `out_after`."""
     reachable: frozenset[str]
     possible: int
-    """How many members may own the shard."""
+    """The number of members that may own the shard."""
     members: int = 0
-    """How many could if all were back: the dead count until they are forgotten. 0: no more than `possible`."""
+    """That number if all dead members that are not forgotten returned; 0 means the same as `possible`."""
 
 
 class Task(enum.Flag):
-    """What is to be done about a block; several at once are possible."""
+    """The actions needed for a block. Several may apply."""
 
     NONE = 0
     FETCH = enum.auto()
-    """It should be here and is not."""
+    """The block should be on this node and is missing."""
     GIVE_UP = enum.auto()
-    """It is here and others' to hold: drop it when they do (`may_give_up`). A branch on a node that owns nothing stays,
-    for that node, too, walks roots; but before it goes for good, all others have to hold it."""
+    """The block is here but owned by others: drop it once they hold it (`may_give_up`). A node that owns nothing keeps
+    its branches, because it also walks DAGs, but all others must hold them before it leaves permanently.
+    """
     COUNT = enum.auto()
-    """This node is in charge of knowing how many copies there are."""
+    """This node is responsible for counting the block's replicas."""
     COLLECT = enum.auto()
-    """It is here and no pin wants it: a candidate, once it is old enough."""
+    """The block is here but not live, and may be garbage-collected once it is old enough."""
 
 
 def wanted(stand: Stand, live: Live) -> int:
-    """How many copies there should be: what the pin says, as far as there are members for it; 0 for a kept block."""
+    """Return the target replica count, limited by the number of members; 0 for a block that is only kept."""
     return max(1, min(live.copies, stand.possible)) if live.copies > 0 else 0
 
 
 def owners(stand: Stand, live: Live) -> tuple[str, ...]:
-    """Who should hold the block, in rank order.
+    """Return the members that should hold the block, in rank order.
 
-    A branch is everybody's. A block that is only kept is nobody's.
+    Every member holds every branch. A block that is only kept has no owners.
     """
     if live.copies <= 0:
         return ()
@@ -72,9 +75,9 @@ def owners(stand: Stand, live: Live) -> tuple[str, ...]:
 
 
 def may_give_up(stand: Stand, live: Live, holders: Set[str], full: Set[str]) -> bool:
-    """Can this node drop its copy, which others own? `holders` say that they hold one, `full` have no room for it.
+    """Return whether this node may drop its surplus replica. `holders` have confirmed theirs; `full` have no space.
 
-    For an owner without room the next rank stands in, as it does in a store.
+    As in a write, the next-ranked member substitutes for an owner that is full.
     """
     others = [id for id in stand.order if id != stand.me]
     lacking = {id for id in owners(stand, live) if id not in holders}
@@ -82,7 +85,7 @@ def may_give_up(stand: Stand, live: Live, holders: Set[str], full: Set[str]) -> 
 
 
 def is_in_charge(stand: Stand) -> bool:
-    """This node counts the copies in this shard: it is the first of the order that can be reached."""
+    """Return whether this node counts the shard's replicas, which is the job of the highest-ranked reachable member."""
     for id in stand.order:
         if id == stand.me or id in stand.reachable:
             return id == stand.me
@@ -90,9 +93,9 @@ def is_in_charge(stand: Stand) -> bool:
 
 
 def decide(stand: Stand, live: Live | None, is_here: bool) -> Task:
-    """What this node has to do about a block; `live` is None for one that no pin wants, or wanted lately.
+    """Return this node's tasks for a block. `live` is None if no current or recently removed pin refers to it.
 
-    The same for all blocks of a shard that are alike: in `copies`, in `is_branch`, and in whether they are here.
+    The result is the same for all blocks of a shard with equal `copies`, `is_branch` and `is_here`.
     """
     if live is None:
         return Task.COLLECT if is_here else Task.NONE
@@ -102,17 +105,17 @@ def decide(stand: Stand, live: Live | None, is_here: bool) -> Task:
     holders = owners(stand, live)
     if not is_here:
         return task | Task.FETCH if stand.me in holders or live.is_branch else task
-    # Without owners (all members drain) there is nobody whose copy would make ours a surplus.
+    # If all members are draining there are no owners, so our replica is not surplus.
     return task | Task.GIVE_UP if holders and stand.me not in holders else task
 
 
 def count_state(stand: Stand, lives: Sequence[Live], copies: int, is_certain: bool) -> Figures:
-    """What blocks of a shard that are alike (see `decide`) add to the figures of the node in charge.
+    """Return the audit figures for a group of equivalent blocks in a shard (see `decide`).
 
-    `copies`: members that say to hold each of them, this one included. `is_certain`: nobody is away who might hold one
-    more, and everybody answered; only then is a block without copies lost, else it is silent.
+    `copies` is the number of members, including this one, that report holding each block. `is_certain` means that every
+    possible holder responded. Only then is a block without replicas lost; otherwise it is silent.
     """
-    # A replica for which no node is left is not repaired, and is missing all the same.
+    # A replica for which no node is available cannot be repaired, but still counts as missing.
     aim = max(wanted(stand, lives[0]), min(lives[0].copies, stand.members)) if lives else 0
     if aim == 0:
         return Figures()

@@ -1,4 +1,4 @@
-"""How fast background work may go: so many bytes a second, on average, with a little at once."""
+"""Limits the byte rate of background work."""
 
 from __future__ import annotations
 
@@ -6,16 +6,19 @@ import math
 
 
 class RateLimit:
-    """A bucket that leaks at `rate`: what is reserved is granted at once, and paid for by waiting before it is used.
+    """A leaky bucket. Every reservation succeeds, and the caller waits for the returned delay before using it.
 
-    Who waits as told never begins more than `rate * t + burst` bytes and one reservation within any time `t`. Times in
-    seconds, on any clock that only goes forward.
+    A caller that does so starts at most `rate * t + burst` bytes plus one reservation in any period `t`. Times are
+    seconds on any monotonic clock.
 
-    Source: the continuous-state leaky bucket of ITU-T I.371 (generic cell rate algorithm), delaying where that drops.
+    Source: the continuous-state leaky bucket of ITU-T I.371 (generic cell rate algorithm), delaying instead of
+    dropping.
     """
 
     def __init__(self, rate: int, burst: int) -> None:
-        """`rate` in bytes a second, at least 1; `burst` in bytes, what goes at once after a rest. Raises ValueError."""
+        """`rate` is in bytes per second, at least 1. `burst` bytes pass at once after an idle period. Raises
+        ValueError.
+        """
         if burst < 0:
             raise ValueError(f"a burst of {burst} bytes")
         self._rate = _checked(rate)
@@ -24,11 +27,11 @@ class RateLimit:
         self._at = -math.inf
 
     def set_rate(self, rate: int) -> None:
-        """Another rate from the next reservation on. Raises ValueError."""
+        """Change the rate, starting with the next reservation. Raises ValueError."""
         self._rate = _checked(rate)
 
     def reserve(self, now: float, bytes: int) -> float:
-        """Take that many bytes; how many seconds to wait before they are used."""
+        """Reserve bytes and return the seconds to wait before using them."""
         self._level = max(0.0, self._level - max(0.0, now - self._at) * self._rate)
         self._at = max(now, self._at)
         wait_s = max(0.0, self._level - self._burst) / self._rate

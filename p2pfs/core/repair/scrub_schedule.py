@@ -1,11 +1,11 @@
-"""Which shard of this disk is read and hashed again next, and when. Decisions only.
+"""Schedules the scrub: which shard of the local disk to read and verify next, and when.
 
-4096 times are kept: when it last began to verify each shard. A single position in one long pass would say nothing about
-blocks that came behind it; a time for each block would be an index that nothing else needs. Without a record of the
-times, each shard counts as verified when the data directory was made. An interrupted shard begins anew.
+The schedule keeps 4096 times: the start of each shard's last verification. A single cursor in one long pass would say
+nothing about blocks written behind it, and a time per block would need an index that nothing else uses. Without saved
+times, each shard counts as verified when the data directory was created. An interrupted shard starts over.
 
-Times are seconds on a clock that never goes back and that counts while the machine sleeps. What the wall clock says
-matters only where they have to outlive the process: `to_unix`, `from_unix`.
+Times are seconds on a monotonic clock that keeps running while the machine sleeps. The wall clock is used only to
+persist them (`to_unix`, `from_unix`).
 """
 
 from __future__ import annotations
@@ -15,34 +15,34 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 UNKNOWN = -math.inf
-"""When a shard was verified of which nothing is known."""
+"""The verification time of a shard with no usable record."""
 SPREAD = 0.8
-"""The part of the period that the shards are spread over; the rest is for what comes between."""
+"""The fraction of the period over which shards are spread. The rest is slack."""
 RETRY = 0.01
-"""The part of the period after which a shard is tried again that could not be verified."""
+"""The fraction of the period after which a failed shard is retried."""
 LATE = 0.01
-"""The part of the period by which to be late before the gentle rate is left for the highest one."""
+"""The fraction of the period by which a scrub must be late before it runs at the maximum rate."""
 MIN_RATE = 1024 * 1024
-"""Bytes a second that are gentle on any disk."""
+"""A rate in bytes per second that burdens no disk."""
 BLOCK_COST = 64 * 1024
-"""What opening a file costs a disk, as bytes: one that moves its head reads about as many meanwhile."""
+"""The cost of opening a file, in bytes: about what a hard disk could read during the seek."""
 CLOCK_ERROR_S = 60.0
-"""A wall clock may go back by this much between two runs and still be believed."""
+"""Saved times are still trusted if the wall clock went back by up to this much between runs."""
 
 
 class Next(NamedTuple):
-    """What to verify next."""
+    """The next shard to verify."""
 
     shard: int
     at: float
-    """When to begin; a time that has passed when it is late."""
+    """When to start; in the past if the scrub is late."""
 
 
 class ScrubSchedule:
-    """When the last complete verification of each shard began, and what follows from it.
+    """The start time of each shard's last complete verification, and the schedule derived from it.
 
-    The shard that was verified longest ago comes next. Each is begun within SPREAD of the period after its last time,
-    and the beginnings are spread as evenly as that allows: after a burst they are even again one round later.
+    The least recently verified shard is next. Each starts within SPREAD of the period after its previous start, and
+    starts are spaced as evenly as that allows. After a burst they are even again one round later.
     """
 
     def __init__(self, begun: Sequence[float], period_s: float) -> None:
@@ -54,21 +54,21 @@ class ScrubSchedule:
 
     @property
     def begun(self) -> tuple[float, ...]:
-        """For each shard when its last complete verification began."""
+        """The start time of each shard's last complete verification."""
         return tuple(self._begun)
 
     def begin(self, shard: int, now: float) -> None:
-        """The verification of a shard begins. Should it fail, in whatever way, others have their turn first."""
+        """Record the start of a shard's verification. If it fails in any way, other shards go first."""
         self._last = now
         self._held_until[shard] = now + RETRY * self.period_s
 
     def verified(self, shard: int, began: float) -> None:
-        """Every block that was in the shard at `began` has been read."""
+        """Record that every block that was in the shard at `began` has been read."""
         self._begun[shard] = began
         self._held_until.pop(shard, None)
 
     def next(self, now: float) -> Next:
-        """What to verify next, as things stand now."""
+        """Return the next shard and its start time."""
         self._held_until = {shard: until for shard, until in self._held_until.items() if until > now}
         ready = sorted((began, shard) for shard, began in enumerate(self._begun) if shard not in self._held_until)
         if not ready:
@@ -78,19 +78,19 @@ class ScrubSchedule:
         oldest, shard = ready[0]
         if oldest + goal_s <= now:
             return Next(shard, oldest + goal_s)
-        # Beginning one every `gap_s` from the last one on, the n-th of them must not begin after its goal.
+        # With one start every `gap_s` after the last, the n-th shard must not miss its deadline.
         gap_s = min((began + goal_s - self._last) / n for n, (began, _) in enumerate(ready, 1))
         return Next(shard, self._last + gap_s)
 
     def oldest_s(self, now: float) -> float | None:
-        """How long ago the block that nobody looked at for longest was verified, at most; None: unknown."""
+        """Return an upper bound on the time since any block was last verified, or None if unknown."""
         oldest = min(self._begun)
         return None if oldest == UNKNOWN else max(0.0, now - oldest)
 
     def rate(self, stored_cost: int, late_s: float, ceiling: int) -> int:
-        """Bytes (as `cost` has them) to read in a second: twice what the period needs, all that may be when late.
+        """Return the read rate in `cost` bytes per second: twice what the period requires, or `ceiling` when late.
 
-        `stored_cost` is the cost of all that is stored, `late_s` how long ago the shard should have been begun.
+        `stored_cost` is the cost of all stored blocks, and `late_s` is how overdue the shard is.
         """
         if late_s > LATE * self.period_s:
             return ceiling
@@ -99,24 +99,23 @@ class ScrubSchedule:
 
 
 def cost(blocks: int, size: int) -> int:
-    """What reading blocks of `size` bytes together costs, in bytes."""
+    """Return the cost, in bytes, of reading `blocks` blocks with a total of `size` bytes."""
     return size + blocks * BLOCK_COST
 
 
 def to_unix(begun: Sequence[float], wall: float, now: float) -> tuple[int, ...]:
-    """The times as whole seconds of the wall clock, which says `wall` at `now`; 0 for UNKNOWN."""
+    """Convert times to whole Unix seconds, given that the wall clock reads `wall` at `now`. UNKNOWN becomes 0."""
     return tuple(0 if began == UNKNOWN else max(0, math.floor(wall - (now - began))) for began in begun)
 
 
 def from_unix(saved: Sequence[int], saved_at: int, wall: float, now: float) -> tuple[float, ...]:
-    """The times that `to_unix` gave at `saved_at`, in another run maybe.
+    """Convert back the times that `to_unix` returned at `saved_at`, possibly in an earlier run.
 
-    Nothing is known when the wall clock has gone back since: it proves nothing then. (That it went back by less than
-    passed meanwhile cannot be seen.)
+    All are UNKNOWN if the wall clock has gone back since. A step back by less than the elapsed time cannot be detected.
     """
     if saved_at > wall + CLOCK_ERROR_S:
         return (UNKNOWN,) * len(saved)
-    times = {  # of a new store, and after a quick scrub, many are the same
+    times = {  # Many are equal in a new store or after a fast scrub.
         began: now - max(0.0, wall - began) if 0 < began <= wall + CLOCK_ERROR_S else UNKNOWN for began in set(saved)
     }
     return tuple(map(times.__getitem__, saved))

@@ -128,7 +128,7 @@ def news_from_wire(value: object, most: int = MAX_ROWS) -> tuple[Member, list[Me
     return Member.from_wire(value.get("from")), [Member.from_wire(row) for row in rows]
 
 
-# --- field validation for received rows ---
+# --- field validation for received rows ----------------------------------------------------------------
 
 def _bad(field: str, value: object) -> errors.ProtocolError:
     return errors.ProtocolError(f"a membership row's {field} cannot be {ascii(value)[:60]}")

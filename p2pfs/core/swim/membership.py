@@ -58,7 +58,9 @@ class Membership:
     has gone back, other nodes still have the larger incarnation, and `merge` raises ours above it.
     """
 
-    def __init__(self, me: Member, timing: SwimTiming, chance: RandomSource, revoked: Revocations | None = None) -> None:
+    def __init__(
+        self, me: Member, timing: SwimTiming, chance: RandomSource, revoked: Revocations | None = None
+    ) -> None:
         self.me = me
         self.timing = timing
         self.revoked = Revocations() if revoked is None else revoked
@@ -83,7 +85,7 @@ class Membership:
         self._next_revival = -math.inf
         self._next_sync = -math.inf
 
-    # --- queries ---
+    # --- queries ---------------------------------------------------------------------------------------
 
     def get(self, id: str) -> Member | None:
         """Return a member's row, which may be this node's, or None."""
@@ -164,7 +166,7 @@ class Membership:
         is_starting = self._now - self._introduced_at < self.timing.start_s
         return not is_starting and self._health.late_s < self.timing.probe_timeout_s / 2
 
-    # --- probing ---
+    # --- probing ---------------------------------------------------------------------------------------
 
     def next_probe(self, now: float) -> Member | None:
         """Return the member to ping: each once per round in random order (SWIM 4.3), and occasionally a dead one."""
@@ -250,7 +252,7 @@ class Membership:
             return []
         return self._take(now, row._replace(state="suspect", accuser=self.me.id), self.me.id)
 
-    # --- gossip ---
+    # --- gossip ----------------------------------------------------------------------------------------
 
     def merge(self, now: float, rows: Iterable[Member], source_id: str) -> list[MemberChange]:
         """Merge the rows of a message, including the sender's, or saved rows (empty `source_id`; not broadcast).
@@ -347,7 +349,7 @@ class Membership:
         self._next_sync = now + self.timing.sync_interval_s * (0.5 + self._chance.random())
         return None if is_first else self._table.get(self._chance.sample(sorted(self._table.reachable), k=1)[0])
 
-    # --- timers ---
+    # --- timers ----------------------------------------------------------------------------------------
 
     def tick(self, now: float, late_s: float = 0.0) -> list[MemberChange]:
         """Declare timed-out suspects dead and drop expired rows. `late_s` is how late this call is."""
@@ -372,7 +374,7 @@ class Membership:
         self._probing.clear()
         self._table.delay(gap)
 
-    # --- local and operator changes ---
+    # --- local and operator changes --------------------------------------------------------------------
 
     def update_self(self, **fields: Any) -> None:
         """Change this node's name, addresses, zone, capacity or version, and broadcast the change."""

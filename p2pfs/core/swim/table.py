@@ -119,7 +119,7 @@ class MemberTable:
         """The number of reachable members, including this node."""
         return len(self.reachable) + 1
 
-    # --- queries ---
+    # --- queries ---------------------------------------------------------------------------------------
 
     def get(self, id: str) -> Member | None:
         """Return a member's row, or None if it is unknown."""
@@ -147,7 +147,7 @@ class MemberTable:
             return row
         return row._replace(dead_s=min(max(0, int(now - entry.state_since)), MAX_DEAD_S))
 
-    # --- updates ---
+    # --- updates ---------------------------------------------------------------------------------------
 
     def saw(self, now: float, id: str, rtt_s: float | None = None) -> None:
         """Record a message from the member. `rtt_s` is the round-trip time if it answered a probe."""
