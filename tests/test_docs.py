@@ -231,6 +231,8 @@ def test_the_operator_finds_every_exit_code() -> None:
 def test_the_log_lines_are_those_of_the_code() -> None:
     source = "".join(path.read_text() for path in (ROOT / "p2pfs").rglob("*.py"))
     source = re.sub(r'"\s+f?"', "", source)
+    # The member's state is an argument of this log line.
+    source = source.replace('"member %s is %s"', '"member %s is suspect"')
     for row in cells(section("MONITORING.md", "Log")):
         for line in re.findall(r"`([^`]+)`", row[0]):
             for piece in re.split(r"…|NAME|HOST:PORT|\bN\b", line):
