@@ -30,6 +30,11 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
+@pytest.fixture(autouse=True)
+def _without_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pfs.doors.visit.GuardedNode", lambda node, *_: node)
+
+
 class FakeNode:
     """Has one file."""
 
