@@ -67,8 +67,8 @@ LAYERS = {
 }
 
 ORDER = {
-    "core": "ipld placement health < meta swim repair < raft auth < protocol < stats",
-    "store": "datadir layout < blocks meta",
+    "core": "ipld placement health < meta swim repair < raft auth < protocol < restore stats",
+    "store": "age_clock datadir layout < blocks meta",
     "node": "members < transfer < meta < repair < gateway_process < handlers < node",
     "client": "answers reports < rpc < download < links < upload < backup < api < client",
     "gateway": "http < common < api ipfs s3 web < anonymous_access < router < main",

@@ -7,7 +7,8 @@ import json
 
 from p2pfs import errors
 from p2pfs.client.backup.dump_reader import Dump, temporary_database
-from p2pfs.core.meta import ledger_dump, restore
+from p2pfs.core import restore
+from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Change, Row, RowKey
 from p2pfs.core.meta.ledger_dump import DumpCheckpoint
 from p2pfs.node.handlers import backup

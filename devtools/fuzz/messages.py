@@ -188,7 +188,7 @@ def parse_options(body: bytes) -> None:
         store.read_options,
         list_pins.PageRequest.parse,
         remove.RemoveRequest.parse,
-        capacity.CapacityHandler.parse,
+        capacity.NodeCapacity.parse,
     ):
         with contextlib.suppress(errors.UsageError, errors.ProtocolError):
             parse(body)

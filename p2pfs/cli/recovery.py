@@ -98,7 +98,7 @@ def _show(call: Call, row: RowResult) -> None:
 
 
 def _summarize(call: Call, done: Merged) -> None:
-    from p2pfs.core.meta.restore import OUTCOMES
+    from p2pfs.core.restore import OUTCOMES
 
     counts = [f"{getattr(done, outcome)} {outcome}" for outcome in OUTCOMES if getattr(done, outcome)]
     call.output.result(plain(done), ", ".join(counts) or "nothing to do")

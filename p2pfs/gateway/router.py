@@ -13,6 +13,7 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.core.auth.rights import Right
 from p2pfs.gateway import api
+from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.error_status import refusal
 from p2pfs.gateway.common.node_client import NodeClient
@@ -73,7 +74,7 @@ class Router:
         """Handle one request, from the response cache if possible."""
         request = Request(environ)
         began = time.monotonic()
-        visit = RequestContext(request, self._node, self.admission)
+        visit = RequestContext(request, self._node, self.admission, GuardedNode)
         if (known := self._repeats.find(visit)) is not None:
             environ[metrics.ROOM] = known.room
             start_response(known.status, known.headers)

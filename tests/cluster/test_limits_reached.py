@@ -17,11 +17,12 @@ from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.config.options import ROWS
+from p2pfs.core import restore
 from p2pfs.core.ipld import car, dag, dag_codecs, dagpb, hamt, unixfs
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID, DAG_CBOR
 from p2pfs.core.ipld.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
-from p2pfs.core.meta import ledger, pins, restore
+from p2pfs.core.meta import ledger, pins
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.swim import member

@@ -349,7 +349,7 @@ GONE = """
 import subprocess
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store import mounted
+from p2pfs.store.blocks import mount_check as mounted
 from p2pfs.store.blocks.disk import DiskStore
 from p2pfs.store.datadir import prepare_data_dir
 

@@ -56,7 +56,7 @@ class RecoveryApi(ClientBase):
         row. A damaged dump raises Corrupt or Malformed before anything is changed.
         """
         from p2pfs.client.backup.importer import Importer
-        from p2pfs.core.meta.restore import Scope
+        from p2pfs.core.restore import Scope
 
         name, limit = local_path(path), Scope.parse(scope or "")
         with local_errors(target=name):

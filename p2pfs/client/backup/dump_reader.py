@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from typing import IO, Any
 
 from p2pfs import errors
-from p2pfs.core.meta import ledger_dump, restore
+from p2pfs.core import restore
+from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
 

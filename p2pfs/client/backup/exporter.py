@@ -16,10 +16,10 @@ from p2pfs.client.backup.results import Exported, OnRow, RowResult
 from p2pfs.client.local_files import sync_folder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.core import restore
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import Load
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta import restore
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, VERSION, value_of
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.protocol import block_batch, wire

@@ -17,13 +17,13 @@ from p2pfs.client.parsing import parse_line
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, outgoing
+from p2pfs.core import restore
 from p2pfs.core.ipld import car, dag
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta import restore
 from p2pfs.core.meta.buckets import BUCKET, SCHEME
 from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.restore import MISSING, Scope
 from p2pfs.core.protocol import wire
+from p2pfs.core.restore import MISSING, Scope
 
 BATCH_BYTES = 512 * 1024
 

@@ -32,7 +32,7 @@ sleeps (CLOCK_BOOTTIME). A Raft id is "member id/ledger id". A ledger that is lo
 and cannot vote with a log that it has forgotten.
 
 An existing library would have brought its own sockets and event loop, and etcd a second daemon. Here time, randomness,
-disk and network are inputs, so `tests/sim/test_keepers.py` injects hundreds of random faults and checks that the
+disk and network are inputs, so `tests/sim/test_raft.py` injects hundreds of random faults and checks that the
 clients' history is linearizable.
 """
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Callable
 from urllib.parse import unquote_to_bytes
 
 from werkzeug.wrappers import Request
@@ -10,20 +11,23 @@ from werkzeug.wrappers import Request
 from p2pfs import errors
 from p2pfs.core.auth import rights
 from p2pfs.core.auth.rights import Right
-from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.node_client import NodeClient
+
+Guard = Callable[[NodeClient, Request, Callable[[], bool]], NodeClient]
+"""Wraps a client so that it hides restricted buckets when the function says that the caller is anonymous."""
 
 
 class RequestContext:
     """The state of one request. The path and the caller's rights are evaluated on first use."""
 
-    def __init__(self, request: Request, node: NodeClient, admission: Authenticator) -> None:
+    def __init__(self, request: Request, node: NodeClient, admission: Authenticator, guard: Guard) -> None:
         self.request = request
         self.node = node
         if admission.everybody:
-            self.node = GuardedNode(node, request, functools.partial(admission.is_anonymous, request))
+            self.node = guard(node, request, functools.partial(admission.is_anonymous, request))
         self._admission = admission
+        self._guard = guard
 
     @functools.cached_property
     def words(self) -> list[str]:
@@ -42,7 +46,7 @@ class RequestContext:
     @property
     def shared_node(self) -> NodeClient:
         """The client to use for a response that is shared with other, possibly anonymous, callers."""
-        return GuardedNode(self.node, self.request, lambda: True) if self.is_public else self.node
+        return self._guard(self.node, self.request, lambda: True) if self.is_public else self.node
 
     @property
     def is_public(self) -> bool:

@@ -8,11 +8,12 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.meta import ledger_dump, restore
+from p2pfs.core import restore
+from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.restore import MAX_LOAD_ROWS
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.restore import MAX_LOAD_ROWS
 from p2pfs.net.session import Session
 from p2pfs.node.handlers.objects import frozen_ledger
 from p2pfs.node.handlers.restore_rows import Item, Restorer

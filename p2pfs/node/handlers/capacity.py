@@ -14,7 +14,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.handlers.stats import ask_all, is_about_all
 
 
-class CapacityHandler(NamedTuple):
+class NodeCapacity(NamedTuple):
     """The disk usage of one node, in bytes."""
 
     id: str
@@ -24,7 +24,7 @@ class CapacityHandler(NamedTuple):
     """The part of `used` that no pin references any more, as of the last walk of all pins."""
 
     @classmethod
-    def parse(cls, body: bytes) -> CapacityHandler:
+    def parse(cls, body: bytes) -> NodeCapacity:
         """Parse a peer's ROOM response. Raises ProtocolError."""
         row = wire.parse_json(body, dict)
         sizes = [row.get(field) for field in cls._fields[1:]]
@@ -36,13 +36,13 @@ class CapacityHandler(NamedTuple):
 def room(services: Services, session: Session, line: Line) -> None:
     """ROOM: report the disk usage of this node, or that of all members and how much more the cluster can store."""
     local, cluster = services.local, services.cluster
-    ours = CapacityHandler(
+    ours = NodeCapacity(
         cluster.id, local.usage().bytes, local.run(local.store.free_bytes), services.audit.report.waiting.bytes
     )
     if not is_about_all(line):
         session.reply(wire.dump_json(ours._asdict()))
         return
-    others, silent = ask_all(services, line.verb.name, CapacityHandler.parse)
+    others, silent = ask_all(services, line.verb.name, NodeCapacity.parse)
     told = {one.id: one for one in [ours, *others]}
     members: list[dict[str, Any]] = []
     for member in cluster.members():

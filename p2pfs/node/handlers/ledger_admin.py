@@ -8,12 +8,13 @@ from operator import methodcaller
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.meta import conflicts, restore
+from p2pfs.core import restore
+from p2pfs.core.meta import conflicts
 from p2pfs.core.meta.buckets import BUCKET, OBJECT, PART, VERSION, value_of
 from p2pfs.core.meta.ledger import Change, Row, RowKey
-from p2pfs.core.meta.restore import KEY, UPLOAD, MergePolicy, Scope
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.restore import KEY, UPLOAD, MergePolicy, Scope
 from p2pfs.net.session import Session
 from p2pfs.node.handlers.admin import find_member
 from p2pfs.node.handlers.backup import displaced_history

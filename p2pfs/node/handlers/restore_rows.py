@@ -1,4 +1,4 @@
-"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `core.meta.restore` plans."""
+"""Writes backup rows or conflicts to the ledger once their blocks are replicated, as `core.restore` plans."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from p2pfs import errors
-from p2pfs.core.meta import conflicts, restore
+from p2pfs.core import restore
+from p2pfs.core.meta import conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, Change, Row, RowKey
-from p2pfs.core.meta.restore import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, Plan, RestoreTarget
 from p2pfs.core.protocol import wire
+from p2pfs.core.restore import MISSING, NOT_APPLIED, SKIPPED, MergePolicy, Plan, RestoreTarget
 from p2pfs.net.session import Session
 from p2pfs.node.handlers import access_keys
 from p2pfs.node.handlers.commit import renew, secure_all

@@ -15,7 +15,7 @@ from p2pfs.core.health import Problem
 from p2pfs.core.meta.cluster_time import PRECISION_MS, Checkpoint, ClusterTime
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.peer import Peer
-from p2pfs.store.blocks import age_clock
+from p2pfs.store import age_clock
 
 log = logging.getLogger(__name__)
 

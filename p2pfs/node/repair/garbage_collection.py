@@ -18,7 +18,7 @@ from p2pfs.node.members.peer import Peer
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.repair.resync_queue import NOTHING, Amount, part_of
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.store.blocks import age_clock
+from p2pfs.store import age_clock
 from p2pfs.store.blocks.base import Seen
 from p2pfs.store.blocks.live_set import Inventory
 from p2pfs.store.meta.catalog import ANEW

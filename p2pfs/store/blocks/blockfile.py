@@ -9,8 +9,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks import direct_io
-from p2pfs.store.blocks.age_clock import stamp_ns
 from p2pfs.store.blocks.folders import ShardFolders
 from p2pfs.store.blocks.reflink import Clone
 from p2pfs.store.datadir import sync_file, sync_folder, write_all

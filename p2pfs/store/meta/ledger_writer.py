@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from p2pfs.core.meta.ledger import FIRST_VERSION, Change, Overlay, Row, RowKey
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
-from p2pfs.store.blocks import age_clock
+from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.ledger_reader import FORGOTTEN, STATEMENT_ROWS, Changed, Dropped, LedgerReader, values
 from p2pfs.store.meta.ledger_schema import PLACE, with_checksum

@@ -17,12 +17,12 @@ from p2pfs.node.handlers import capacity, list_pins, remove, store, store_expiry
 WORDS = [
     *list_pins.PageRequest._fields,
     *remove.RemoveRequest._fields,
-    *capacity.CapacityHandler._fields,
+    *capacity.NodeCapacity._fields,
     *store_expiry.OPTIONS,
 ]
 VALUES = st.none() | st.booleans() | st.integers() | st.floats(-1e9, 1e9) | st.text(max_size=9)
 PARSERS: list[Callable[[bytes], Any]] = [
-    list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.CapacityHandler.parse,
+    list_pins.PageRequest.parse, remove.RemoveRequest.parse, capacity.NodeCapacity.parse,
     lambda body: store.read_options(body, store_expiry.OPTIONS),
 ]
 

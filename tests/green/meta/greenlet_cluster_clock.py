@@ -15,7 +15,7 @@ from p2pfs.node.meta import cluster_clock as clock_module
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.node.meta.cluster_clock import ClusterClock
-from p2pfs.store.blocks import age_clock
+from p2pfs.store import age_clock
 from p2pfs.store.meta.catalog import Catalog
 from tests.green.world import World
 

@@ -20,7 +20,7 @@ from p2pfs.node.handlers.status import refresh_audit_gauges
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.live_set import LiveSetUpdate
-from p2pfs.store.blocks import age_clock
+from p2pfs.store import age_clock
 from p2pfs.store.blocks.live_set import Inventory
 from tests.green.world import World, clock_of, contents_of
 

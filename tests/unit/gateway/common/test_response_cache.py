@@ -32,7 +32,7 @@ def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 @pytest.fixture(autouse=True)
 def _without_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.doors.visit.GuardedNode", lambda node, *_: node)
+    monkeypatch.setattr("p2pfs.gateway.router.GuardedNode", lambda node, *_: node)
 
 
 class FakeNode:

@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 
 from devtools.fuzz.backup import MemoryTable
 from p2pfs import errors
-from p2pfs.core.meta import buckets, conflicts, restore
+from p2pfs.core import restore
+from p2pfs.core.meta import buckets, conflicts
 from p2pfs.core.meta.ledger import Change, Row, RowKey
-from p2pfs.core.meta.restore import MergePolicy, Scope
+from p2pfs.core.restore import MergePolicy, Scope
 
 CID = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
 BUCKET, OBJECT = RowKey("bucket", "", "bkt"), RowKey("object", "bkt", "k")

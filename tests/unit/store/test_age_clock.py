@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks import age_clock
+from p2pfs.store import age_clock
 from p2pfs.store.blocks.disk import DiskStore
 
 SECOND = 1_000_000_000
