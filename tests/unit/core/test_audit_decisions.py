@@ -155,5 +155,6 @@ def test_alike_blocks_count_together_as_one_by_one(
 def test_the_kinds_are_among_those_below(stand: Stand, live: Live, copies: int, is_certain: bool) -> None:
     state = count_state(stand, [live], copies, is_certain)
     assert state.live_blocks == (live.copies > 0)
-    assert state.below_blocks == (copies < wanted(stand, live))
+    # A replica counts as missing even if its member is dead, so that no repair is possible.
+    assert state.below_blocks == (copies < max(wanted(stand, live), min(live.copies, stand.members)))
     assert state.single_blocks + state.silent_blocks + state.lost_blocks <= state.below_blocks <= state.live_blocks
