@@ -85,7 +85,7 @@ class GatewayProcesses:
             self._listener, address = listen_tcp(self._address(self._config), option)
         except errors.P2pfsError as error:
             if not self._is_told:
-                log.warning("%s: nobody is served: %s", option, error)
+                log.warning("%s: not serving: %s", option, error)
             self._is_told = True
             self.why_closed = str(error)
             return False
@@ -150,7 +150,7 @@ class _Child:
             ])
         except OSError as error:
             os.close(leash)
-            raise errors.Unready(f"the process of the HTTP door cannot start: {error.strerror}") from None
+            raise errors.Unready(f"the HTTP gateway process cannot start: {error.strerror}") from None
         finally:
             os.close(theirs)
         self._leash: int | None = leash

@@ -112,8 +112,9 @@ class Node:
         if is_list_lost(self._data_dir) and catalog.recall_all(COMPARED):
             cluster.has_lost_members = True
             log.error(
-                "the list of members is lost: this node collects nothing until another one calls. Set [cluster] seeds; "
-                "or, if it is the only member, make %s an empty file and restart", self._data_dir / COPIES[0],
+                "the list of members is lost: this node collects no garbage until another "
+                "member contacts it. Set [cluster] seeds; or, if it is the only member, "
+                "make %s an empty file and restart", self._data_dir / COPIES[0],
             )
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
         self.services = self._assemble(started, caller, local, catalog, cluster, clock)
@@ -150,7 +151,7 @@ class Node:
     def _open_catalog(self, may_have_blocks: bool) -> Catalog:
         catalog = Catalog(self._data_dir / "catalog.sqlite")
         if catalog.quarantined:
-            log.error("the catalog was damaged and begun anew; it fills up from the other members")
+            log.error("the catalog was damaged and has been reset; it is refilled from the other members")
         snapshot = self._data_dir / "catalog.jsonl"
         catalog.max_records = self.config.storage.max_pins
         restored = catalog.refill(snapshot)
@@ -289,7 +290,7 @@ class Node:
         except errors.Interrupted:  # the node is stopping
             return RECOUNT_S
         except errors.P2pfsError as error:
-            log.warning("what is stored cannot be counted: %s; again in %g s", error, RECOUNT_S)
+            log.warning("cannot count the stored blocks: %s; retrying in %g s", error, RECOUNT_S)
             return RECOUNT_S
         return 24 * 3600.0
 
@@ -313,7 +314,7 @@ class Node:
                 self.services.local.run(save_members, self._data_dir, rows)
             except errors.P2pfsError as error:
                 self._members_changed = True
-                log.warning("the list of members cannot be kept: %s", error)
+                log.warning("the list of members cannot be saved: %s", error)
 
     def _refresh_placement(self) -> float:
         # A dead member loses its shards after `out_after`, without any change to its record.
@@ -328,11 +329,14 @@ class Node:
         if set(clusters) - set(self.identity.clusters):
             # Connections that were authenticated with a removed secret must reconnect, in both directions.
             self.services.cluster.peers.retire()
-            log.info("a secret is not accepted any more: %d connections under it end", self._server.retire())
+            log.info("a secret is not accepted any more: closing %d connections that use it", self._server.retire())
         self.services.local.run(self._invitations.load, self.identity.clusters)
         self.config = self.services.config = config
         if config.node.control_rights != role:
-            log.info("other users of the control socket have another role: %d connections end", self._server.retire())
+            log.info(
+                "the role of other users of the control socket changed: closing %d connections",
+                self._server.retire(),
+            )
         self.services.cluster.out_after_s = config.repair.out_after
         self.services.gossip.renew_seeds(config.cluster.seeds)
         self.services.cluster.changed()

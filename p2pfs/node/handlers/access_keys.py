@@ -36,7 +36,7 @@ def keys(services: Services, session: Session, line: Line) -> None:
     wish = wire.parse_json(session.body(), dict)
     do = {"new": _new, "list": _list, "remove": _remove}.get(str(wish.get("do")))
     if do is None:
-        raise errors.ProtocolError("KEYS does new, list or remove")
+        raise errors.ProtocolError("the KEYS action must be new, list or remove")
     session.reply(wire.dump_json(do(services, wish)))
 
 
@@ -88,7 +88,7 @@ def _new(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
     name = wish.get("access_key") or "".join(secrets.choice(string.ascii_uppercase + string.digits) for _ in range(20))
     secret = wish.get("secret_key") or base64.b64encode(os.urandom(30)).decode()
     if role not in ROLES:
-        raise errors.UsageError(f"{str(role)[:40]!r} is no role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; there are: {', '.join(ROLES)}")
     if not isinstance(name, str) or not _ACCESS.fullmatch(name):
         raise errors.UsageError("an access key has 3 to 128 letters, digits, dots, hyphens and underscores")
     if not isinstance(secret, str) or not _SECRET.fullmatch(secret):

@@ -29,7 +29,9 @@ def read_flags(body: bytes, *known: str) -> dict[str, bool]:
     given = wire.parse_json(body, dict)
     for key, value in given.items():
         if key not in known or not isinstance(value, bool):
-            raise errors.UsageError(f"option {key!r} = {value!r}: known are {', '.join(known)}, true or false")
+            raise errors.UsageError(
+                f"invalid option {key!r} = {value!r}: the options are {', '.join(known)}, each true or false"
+            )
     return {key: given.get(key, False) for key in known}
 
 
@@ -187,16 +189,16 @@ def _waits_for(services: Services) -> str:
     """Describe what the drain is waiting for, such as members that do not hold its blocks yet, and why."""
     audit, cluster = services.audit, services.cluster
     if audit.is_drained:
-        return "the leader to remove it from the voters" if _is_voter(services) else "others to know all pins"
+        return "the leader to remove it from the voters" if _is_voter(services) else "other members to receive all pins"
     reasons = []
     for id, blocks in sorted(audit.lacking.items(), key=lambda item: cluster.name_of(item[0])):
         member = cluster.member(id)
         if not member.is_reachable:
-            why = "away"
+            why = "dead"
         elif member.fault:
-            why = "its disk takes nothing"
+            why = "its disk accepts no writes"
         else:
-            why = "fetching them" if member.has_room(wire.MAX_BLOCK) else "without room"
+            why = "fetching them" if member.has_room(wire.MAX_BLOCK) else "no free space"
         reasons.append(f"{member.name} to hold {blocks} block{'' if blocks == 1 else 's'} ({why})")
     return ", ".join(reasons)
 
@@ -211,7 +213,7 @@ def require_others(services: Services) -> None:
     wanted = cluster.limited(services.config.cluster.replicas)
     if len(others) < wanted:
         raise errors.TooFewNodes(
-            f"{wanted} copies are wanted and {len(others)} other members would remain to hold them "
+            f"{wanted} replicas are required and {len(others)} other members would remain to hold them "
             f"({', '.join(others) or 'none'}); add a node first, or lower [cluster] replicas on every node"
         )
 
@@ -270,4 +272,4 @@ def _who(services: Services, text: str) -> tuple[str, str]:
     if ID.fullmatch(text):
         return text, ""
     names = ", ".join(member.name for member in services.cluster.members())
-    raise errors.NotFound(f"no member is called {text[:80]!r}, and it is no id; members: {names}")
+    raise errors.NotFound(f"no member is called {text[:80]!r}, and it is not a node id; members: {names}")

@@ -29,7 +29,7 @@ class NodeCapacity(NamedTuple):
         row = wire.parse_json(body, dict)
         sizes = [row.get(field) for field in cls._fields[1:]]
         if not isinstance(row.get("id"), str) or any(type(size) is not int or abs(size) >= 1 << 63 for size in sizes):
-            raise errors.ProtocolError("an answer to ROOM has id, used, free and held")
+            raise errors.ProtocolError("a ROOM response must have id, used, free and held")
         return cls(**{field: row[field] for field in cls._fields})
 
 

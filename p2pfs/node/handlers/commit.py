@@ -57,7 +57,7 @@ def secure_all(services: Services, ingest: Ingest, roots: list[CID]) -> dict[CID
         found, _ = services.fetcher.holders([cid for _, cid in batch], "renew")
         for (root, cid), holders in zip(batch, found, strict=True):
             if not holders:
-                incomplete.setdefault(root, f"block {cid} is on no node that answers")
+                incomplete.setdefault(root, f"block {cid} is on no reachable node")
             elif root not in incomplete:
                 _replicate(services, ingest, cid, holders)
         ingest.join()

@@ -47,7 +47,7 @@ def facts(services: Services, session: Session, line: Line) -> None:
         return
     # Every member probes every other one, so run only one round at a time.
     if not _turn.acquire(timeout=2 * ASK_S):
-        raise errors.Busy("others are asking the same just now; try again in a moment")
+        raise errors.Busy("too many concurrent requests of this kind; try again in a moment")
     try:
         rows = gather(services)
     finally:
@@ -84,7 +84,7 @@ def _ask(peer: Peer) -> dict[str, Any]:
     try:
         body = peer.call("bulk", lambda it: it.request("FACTS", body=b"{}", first_byte_s=ASK_S), ASK_S)
         if len(body) > MAX_BYTES:
-            raise errors.TooBig(f"its facts are {len(body)} bytes, at most {MAX_BYTES} are taken")
+            raise errors.TooBig(f"its diagnostics take {len(body)} bytes; the limit is {MAX_BYTES}")
         row = wire.parse_json(body, dict)
         row.pop("error", None)
         time_ms = row.get("time_ms")

@@ -26,7 +26,7 @@ def grant(services: Services, session: Session, line: Line) -> None:
     try:
         key = certificates.requested_key(request)
     except ValueError as error:
-        raise errors.UsageError(f"that is no request for a certificate: {error}") from None
+        raise errors.UsageError(f"invalid certificate request: {error}") from None
     now = datetime.datetime.now(datetime.UTC)
     end = now + datetime.timedelta(seconds=seconds)
     certificate, ca = services.identity.issue_client(key, name, role, now, end)
@@ -48,7 +48,7 @@ def _wishes(body: bytes) -> tuple[str, str, int, bytes]:
     if not NAME.fullmatch(name):
         raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
     if role not in ROLES:
-        raise errors.UsageError(f"{role[:40]!r} is no role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{role[:40]!r} is not a role; there are: {', '.join(ROLES)}")
     if not 60 <= seconds <= MAX_S:
         raise errors.UsageError(f"a certificate is valid for a minute to {certificates.DAYS} days")
     return name, role, seconds, request.encode("ascii", "replace")

@@ -69,11 +69,11 @@ class Checkup(NamedTuple):
         oldest, lost = value.get("oldest_scrub_s"), value.get("lost")
         is_current, is_done_once = value.get("is_current"), value.get("is_done_once")
         if not isinstance(is_current, bool) or not isinstance(is_done_once, bool):
-            raise errors.ProtocolError("an answer to HEALTH does not say how current it is")
+            raise errors.ProtocolError("a HEALTH response does not say how current it is")
         if not isinstance(oldest, int | float | None):
-            raise errors.ProtocolError("an answer to HEALTH has no oldest_scrub_s")
+            raise errors.ProtocolError("a HEALTH response has no oldest_scrub_s")
         if not isinstance(lost, list) or len(lost) > LOST_MOST:
-            raise errors.ProtocolError(f"an answer to HEALTH lists at most {LOST_MOST} lost pins")
+            raise errors.ProtocolError(f"a HEALTH response may list at most {LOST_MOST} lost pins")
         return cls(
             Figures.from_wire(value), is_current, is_done_once, oldest, [_lost(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
@@ -84,11 +84,11 @@ class Checkup(NamedTuple):
 def _lost(row: object) -> Lost:
     if not isinstance(row, dict) or {type(row.get(key)) for key in ("cid", "name")} != {str} \
             or {type(row.get(key)) for key in ("blocks", "bytes")} != {int}:
-        raise errors.ProtocolError("a lost pin in an answer to HEALTH has cid, name, blocks and bytes")
+        raise errors.ProtocolError("a lost pin in a HEALTH response must have cid, name, blocks and bytes")
     try:
         return Lost(str(CID.parse(row["cid"])), row["name"], row["blocks"], row["bytes"])
     except errors.BadCid as error:
-        raise errors.ProtocolError(f"a lost pin in an answer to HEALTH: {error}") from None
+        raise errors.ProtocolError(f"invalid lost pin in a HEALTH response: {error}") from None
 
 
 def checkup(services: Services) -> Checkup:
@@ -165,7 +165,7 @@ def local_faults(services: Services) -> list[str]:
     unmet = ["no seed has answered yet; check [cluster] seeds"] if services.cluster.knows_nobody else []
     shortage = find_shortage(services.cluster.members(), (), services.config.cluster.replicas)
     short = [] if shortage is None else [shortage.text]
-    away = [f"away: {it.name}; bring it back, or `forget` it" for it in services.cluster.absent()]
+    away = [f"dead: {it.name}; bring it back, or `forget` it" for it in services.cluster.absent()]
     return [*short, *(it.text for it in problems), *away, *(it.text for it in _closed(services)), *unmet]
 
 

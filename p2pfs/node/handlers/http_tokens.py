@@ -26,13 +26,13 @@ def token(services: Services, session: Session, line: Line) -> None:
     wishes = wire.parse_json(session.body(), dict)
     role, seconds = wishes.get("role"), wishes.get("seconds")
     if not isinstance(role, str) or type(seconds) is not int:
-        raise errors.ProtocolError("TOKEN takes role, a text, and seconds, a whole number")
+        raise errors.ProtocolError("TOKEN requires role (a string) and seconds (an integer)")
     if role not in ROLES:
-        raise errors.UsageError(f"{role[:40]!r} is no role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{role[:40]!r} is not a role; there are: {', '.join(ROLES)}")
     if ROLES[role] & ~session.party.rights:
         raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot give it")
     if not 60 <= seconds <= MAX_S:
-        raise errors.UsageError(f"a token is good for a minute to {MAX_S // 86400} days")
+        raise errors.UsageError(f"a token must be valid for a minute to {MAX_S // 86400} days")
     # A token must not outlive the caller's own credentials either.
     expires = int(min(time.time() + seconds, session.party.ends))
     text, made = tokens.make(services.identity.token_keys[0], role, expires, _new_id(session))
@@ -65,7 +65,7 @@ def admit(services: Services, session: Session, line: Line) -> None:
     """ADMIT: return `{id, role, expires}` for a valid token of this cluster; otherwise fail with IDENTITY."""
     text = wire.parse_json(session.body(), dict).get("token")
     if not isinstance(text, str):
-        raise errors.ProtocolError("ADMIT takes token, a text")
+        raise errors.ProtocolError("ADMIT requires token (a string)")
     found = tokens.check(services.identity.token_keys, text, time.time())
     if found.id in services.cluster.membership.revoked:
         raise errors.IdentityRefused(f"the token {found.id} was revoked; p2pfs-cli token makes another one")

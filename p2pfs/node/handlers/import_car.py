@@ -100,7 +100,7 @@ def _root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]
     entry = services.reader.entry(root)
     size = entry["size"] if entry["size"] is not None else services.reader.leaf_bytes(root)
     if size > MAX_COUNT:
-        raise errors.Malformed(f"{root} claims to hold {size} bytes, which nothing does")
+        raise errors.Malformed(f"{root} claims to hold {size} bytes, which is impossible")
     sha256 = None
     if entry["type"] == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
         sha256 = digest_of(root.multihash).hex()

@@ -37,7 +37,7 @@ def invite(services: Services, session: Session, line: Line) -> None:
 def _read_options(body: bytes) -> tuple[float, bool]:
     given = wire.parse_json(body, dict)
     if unknown := sorted(set(given) - {"lasts_s", "once"}):
-        raise errors.UsageError(f"option {unknown[0][:40]!r}: known are lasts_s and once")
+        raise errors.UsageError(f"unknown option {unknown[0][:40]!r}: the options are lasts_s and once")
     lasts_s, is_once = given.get("lasts_s", LASTS_S), given.get("once", False)
     if type(lasts_s) not in (int, float) or not isinstance(is_once, bool):
         raise errors.UsageError("lasts_s is a number of seconds, once is true or false")
@@ -48,8 +48,8 @@ def require_secret(config: Config) -> None:
     """Raise Refused if this node has no cluster secret to hand out."""
     if config.cluster.tls_ca is not None:
         raise errors.Refused(
-            "this cluster has an authority of your own ([cluster] tls_ca), and no secret that could be handed out: "
-            "issue a certificate for the new node, and set tls_cert, tls_key, tls_ca and seeds there"
+            "this cluster uses your own certificate authority ([cluster] tls_ca) and has no secret to hand out: issue "
+            "a certificate for the new node, and set tls_cert, tls_key, tls_ca and seeds there"
         )
     if not config.secrets:
         raise errors.Refused(
@@ -64,7 +64,7 @@ def join(services: Services, session: Session, line: Line) -> None:
     if version != wire.VERSION:
         raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {version[:40]}")
     if not name.isprintable() or len(name) > MAX_NAME:
-        raise errors.UsageError(f"a node's name has at most {MAX_NAME} characters that can be printed")
+        raise errors.UsageError(f"a node's name must have at most {MAX_NAME} printable characters")
     id = str(session.party.id)
     who = f"{name} at {session.party.address}"
     services.local.run(services.invitations.claim, id, who)

@@ -47,7 +47,7 @@ class Request(NamedTuple):
         do, scope, history = found.get("do"), found.get("scope", ""), found.get("history", "")
         force = found.get("force", False)
         if do not in ("list", "restore", "discard"):
-            raise errors.ProtocolError("CONFLICTS does list, restore or discard")
+            raise errors.ProtocolError("the CONFLICTS action must be list, restore or discard")
         if not (isinstance(scope, str) and isinstance(history, str) and isinstance(force, bool)):
             raise errors.ProtocolError("scope and history are text, and force is true or false")
         return cls(do, Scope.parse(scope), history, force, displaced_history(found) if do == "restore" else "")

@@ -60,7 +60,7 @@ class PageRequest(NamedTuple):
         if type(limit) is not int or not 1 <= limit <= MAX_PINS:
             raise errors.UsageError(f"limit is a number from 1 to {MAX_PINS}")
         if not all(isinstance(text, str | None) for text in (name, pattern, ref, begins)):
-            raise errors.ProtocolError("name, pattern, ref and begins are texts, or null for pins of all names")
+            raise errors.ProtocolError("name, pattern, ref and begins must be strings, or null to match all pins")
         if pattern is not None:
             check_pattern(pattern)
         last = None if after is None else _parse_place(after)
@@ -199,4 +199,4 @@ def _parse_place(text: object) -> Pin:
         name.encode("utf-8")
         return Pin(CID.parse(cid), name, 0, None, 0, 0, 0, stamp, "")
     except (binascii.Error, ValueError, TypeError, RecursionError, errors.BadCid):
-        raise errors.UsageError("after is what the page before said as `next`, and nothing else") from None
+        raise errors.UsageError("after must be the `next` value of the previous page") from None

@@ -117,7 +117,7 @@ class Tree:
             self._open[-1].expect(name.encode())(self._link(value))
             self.blocks += value.get("blocks", 1)
         elif value.get("size"):
-            raise errors.Refused(f"the key {key!r} ends with a slash, as a folder's, but has content")
+            raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
         self.size += value.get("size", 0)
         self.objects += 1
 

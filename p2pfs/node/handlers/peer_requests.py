@@ -23,7 +23,7 @@ BUFFER_WAIT_S = 10.0
 
 def member_id(session: Session) -> str:
     """Return the caller's ID as authenticated by TLS. Only members may send these verbs."""
-    assert session.party.id is not None, "the door is checked before"
+    assert session.party.id is not None, "the listener was checked earlier"
     return session.party.id
 
 

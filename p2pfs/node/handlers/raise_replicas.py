@@ -57,7 +57,7 @@ def _pins(services: Services, ref: str | None) -> Iterator[list[Pin]]:
     if ref is not None:
         found = resolve(ref, pinning, services.fetcher, services.config.storage.gc_grace)
         if found.path:
-            raise errors.UsageError(f"{ref!r} is inside a root; only a root has a number of copies")
+            raise errors.UsageError(f"{ref!r} is inside a root; only a root has a replica count")
         pins = [found.pin] if found.pin else pinning.run(pinning.catalog.find_cid, found.cid)
         if not pins:
             raise errors.NotFound(f"{found.cid} is not pinned")

@@ -41,10 +41,10 @@ class RemoveRequest(NamedTuple):
         """Parse and validate the body. Raises UsageError, ProtocolError."""
         given = {name: value for name, value in wire.parse_json(body, dict).items() if value is not None}
         if "ref" not in given or any(type(value) not in _KINDS.get(name, ()) for name, value in given.items()):
-            raise errors.UsageError(f"ref says what is to be removed; {', '.join([*_KINDS][1:])} may say more")
+            raise errors.UsageError(f"ref must name what to remove; optional: {', '.join([*_KINDS][1:])}")
         wish = cls(**given)
         if wish.keep_last < 0 or wish.older_than_s < 0:
-            raise errors.UsageError("keep_last and older_than_s are not negative")
+            raise errors.UsageError("keep_last and older_than_s must not be negative")
         return wish
 
 
@@ -94,7 +94,7 @@ def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]
         yield from _bury(services, wish, versions.live(services.pinning, wish.ref))
         return
     if wish.keep_last:
-        raise errors.UsageError(f"{wish.ref!r} is one version; a name has several of which some can be kept")
+        raise errors.UsageError(f"{wish.ref!r} is one version; give a name to keep some of its versions")
     pins = services.pinning.run(services.pinning.catalog.find_cid, found.cid)
     if not pins:
         raise errors.NotFound(f"{found.cid} is not pinned")
@@ -157,7 +157,7 @@ def to_restore(services: Services, ref: str) -> list[Pin]:
         return [_named(services, ref)]
     records = pinning.run(catalog.find_removed, cid=cid) or pinning.run(catalog.find_cid, cid)
     if not records:
-        raise errors.NotFound(f"{cid} was not pinned, or it is forgotten that it was removed")
+        raise errors.NotFound(f"{cid} was not pinned, or the record of its removal has expired")
     return records
 
 
@@ -173,5 +173,5 @@ def _named(services: Services, ref: str) -> Pin:
         live = pinning.run(catalog.find_name, ref)
     last = max([*removed[:1], *([live] if live else [])], key=lambda pin: pin.stamp, default=None)
     if last is None:
-        raise errors.NotFound(f"{ref!r}: no removed pin is called so; give its name, CID or sha256:HEX")
+        raise errors.NotFound(f"{ref!r}: no such removed pin; give its name, CID or sha256:HEX")
     return last

@@ -138,7 +138,7 @@ class Restorer:
             elif outcome.kind == FULL:
                 item.outcome, item.reason = SKIPPED, "the bucket's quota is reached; see p2pfs-cli s3 quota"
             elif item.attempts == ATTEMPTS:
-                item.outcome, item.reason = SKIPPED, "others write it at the same time; run the command again"
+                item.outcome, item.reason = SKIPPED, "concurrent writes conflict with it; run the command again"
         if planned:
             self._services.proposer.sync()
 

@@ -73,7 +73,7 @@ def _named(change: Change, kept: dict[str, Any]) -> Change:
         raise errors.ProtocolError("the first row of a change in WRITE is the one that names the content")
     value = wire.dump_json({**wire.parse_json(value.encode(), dict), **kept, "blocks": 1}).decode()
     if len(value) > MAX_VALUE_BYTES:
-        raise errors.TooBig(f"what is said of an object takes {len(value)} bytes, at most {MAX_VALUE_BYTES}")
+        raise errors.TooBig(f"the object's metadata takes {len(value)} bytes; the limit is {MAX_VALUE_BYTES}")
     return change._replace(rows=((place, value), *others))
 
 
@@ -83,9 +83,9 @@ def objects(services: Services, session: Session, line: Line) -> None:
     try:
         places = [(RowKey(OBJECT, str(bucket), str(key)), bool(is_read)) for bucket, key, is_read in wishes]
     except (TypeError, ValueError):
-        raise errors.ProtocolError("OBJECTS is asked for bucket, key, and whether its content is wanted") from None
+        raise errors.ProtocolError("OBJECTS requires a bucket, a key, and whether to include the content") from None
     if len(places) > MAX_OBJECTS:
-        raise errors.TooBig(f"{len(places)} objects were asked for, at most {MAX_OBJECTS} at once")
+        raise errors.TooBig(f"{len(places)} objects were requested; the limit is {MAX_OBJECTS} per request")
     services.proposer.refresh()
     there = services.keeping.read(lambda reader: reader.rows_at(place for place, _ in places))
     rows = [there.get(place) for place, _ in places]

@@ -91,7 +91,7 @@ class Summary:
         if shortage := find_shortage(self._services.cluster.members(), self._silent, self._replicas):
             return shortage.text
         return (
-            f"some blocks have fewer than the {self._wanted} copies wanted; {who}wait: the audit makes them again "
+            f"some blocks have fewer than the required {self._wanted} replicas; {who}wait for the audit to repair them "
             "(`p2pfs-cli status` says when)"
         )
 
@@ -165,7 +165,7 @@ def _remarks(services: Services, free: int, counts: Counts) -> list[str]:
             )
     if services.cluster.absent() and not services.cluster.live_peers():
         remarks.append(
-            "no other member answers where it was last; if their addresses have changed, name a new one of each in "
+            "no other member responds at its last known address; if the addresses have changed, list the new ones in "
             "[cluster] seeds of this node, and reload it"
         )
     most = services.config.storage.max_pins
@@ -176,7 +176,7 @@ def _remarks(services: Services, free: int, counts: Counts) -> list[str]:
         )
     held_up = services.audit.report.held_up
     if held_up and services.audit.report.waiting.blocks:
-        remarks.append(f"nothing is collected on {services.caller.name}: {held_up}")
+        remarks.append(f"garbage collection is paused on {services.caller.name}: {held_up}")
     return remarks
 
 

@@ -45,7 +45,7 @@ def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -
         if known.get(key) is float and type(value) is int:
             continue
         if key not in known or type(value) is not known[key]:
-            raise errors.UsageError(f"option {key!r} = {value!r}: known are {', '.join(known)}")
+            raise errors.UsageError(f"invalid option {key!r} = {value!r}: the options are {', '.join(known)}")
     try:
         check_name(options.get("name", ""))
     except errors.ProtocolError as error:
@@ -53,7 +53,7 @@ def read_options(body: bytes, more: Mapping[str, type] = MappingProxyType({})) -
     if not 1 <= options.get("replicas", 1) <= MAX_REPLICAS:
         raise errors.UsageError(f"replicas = {options['replicas']}: give a number from 1 to {MAX_REPLICAS}")
     if options.get("role", "admin") not in ROLES:
-        raise errors.UsageError(f"{options['role'][:40]!r} is no role; there are: {', '.join(ROLES)}")
+        raise errors.UsageError(f"{options['role'][:40]!r} is not a role; there are: {', '.join(ROLES)}")
     return options
 
 

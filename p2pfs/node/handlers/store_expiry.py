@@ -40,7 +40,7 @@ def check(services: Services, may: Right, options: dict[str, Any]) -> None:
         if not 0 < expires_s <= MAX_EXPIRES_S:
             raise errors.UsageError(f"expires_s = {expires_s}: give seconds, for 100 years at most")
         if older := _older_members(services):
-            raise errors.Refused(f"{older} would keep it for good, being of an older version; update it first")
+            raise errors.Refused(f"{older} runs an older version and would never expire it; update it first")
 
 
 def _older_members(services: Services) -> str:

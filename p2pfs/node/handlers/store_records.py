@@ -79,7 +79,7 @@ class Tree:
             self._names.pop()
             self._folders.pop().close()
         elif kind != "PART" or record.length:
-            raise errors.ProtocolError(f"{kind} may not stand here")
+            raise errors.ProtocolError(f"{kind} is not allowed here")
 
     def _done(self, name: bytes) -> Callable[[Link], None]:
         if self._folders:
@@ -136,7 +136,7 @@ class Tree:
             self._leave_out(path, str(error), "unread")
             return
         if not is_steady:
-            self._leave_out(path, f"{show(path)} was written to all the time; it is stored as it was read", "changed")
+            self._leave_out(path, f"{show(path)} kept changing; it is stored as it was read", "changed")
         self._found(name, link, sha256)
 
     def _leave_out(self, path: bytes, reason: str, kind: str) -> None:
@@ -185,5 +185,5 @@ class Parts:
             elif record.verb.name == "PART":
                 self._left = record.length
             else:
-                raise errors.ProtocolError(f"{record.verb.name} may not stand inside a file")
+                raise errors.ProtocolError(f"{record.verb.name} is not allowed inside a file")
         return not self._is_over

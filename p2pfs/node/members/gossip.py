@@ -176,7 +176,7 @@ class Gossip:
         try:
             self._take_revoked(ids)
         except (errors.NoSpace, errors.Busy, errors.Refused) as error:
-            log.error("revoked ids hold until a restart; they cannot be kept: %s", error)
+            log.error("cannot save the revoked ids, so they apply only until a restart: %s", error)
 
     def _take_revoked(self, ids: list[str]) -> None:
         membership = self.cluster.membership

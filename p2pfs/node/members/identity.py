@@ -45,8 +45,8 @@ def look_for_data(config: Config) -> None:
         return
     if node.id:
         raise errors.Unready(
-            f"{node.data_dir} holds no data, and should hold that of this node, {node.id}: is its disk mounted? If a "
-            "new node is to begin there, remove `id` from [node] in the configuration"
+            f"{node.data_dir} holds no data, but should hold that of node {node.id}: is its disk mounted? To start a "
+            "new node there, remove `id` from [node] in the configuration"
         )
     log.info("%s holds no data: a new node begins there", node.data_dir)
 
@@ -56,8 +56,8 @@ def remind_of_id(config: Config, id: str) -> None:
     folder = config.node.data_dir
     if not config.node.id and os.stat(folder).st_dev != os.stat("/").st_dev:
         log.warning(
-            "%s is on a disk of its own: write `id = %s` below [node] in the configuration, or a new node begins there "
-            "when that disk is not mounted", folder, id,
+            "%s is on a separate disk: set `id = %s` under [node] in the configuration, or a new node "
+            "will start there when that disk is not mounted", folder, id,
         )
 
 
@@ -137,8 +137,8 @@ class Identity:
         if not self._authorities:
             subject = f"/OU={rights.ROLE}{role}/CN={rights.CLIENT}/UID={name}"
             raise errors.Refused(
-                "this cluster's authority is your own, and not with the nodes; issue the certificate there, with the "
-                f"role in its subject and extendedKeyUsage=clientAuth: openssl req -subj '{subject}'"
+                "this cluster uses your own certificate authority, which the nodes do not hold; issue the certificate "
+                f"there, with the role in its subject and extendedKeyUsage=clientAuth: openssl req -subj '{subject}'"
             )
         certificate = certificates.issue_client(self._authorities[0], key, name, role, now, end)
         return certificate, _pem(self._authorities)
@@ -198,7 +198,7 @@ class Identity:
                 raise ValueError("it does not match the id in its last line")
         except ValueError as error:
             remedy = "restore it, or remove it to become a new node" if path.name == KEY else "remove it"
-            raise errors.Refused(f"{path} is no Ed25519 private key ({error}); {remedy}") from None
+            raise errors.Refused(f"{path} is not an Ed25519 private key ({error}); {remedy}") from None
         return key
 
     def _check_cluster(self, authorities: list[Authority], is_own: bool) -> None:
@@ -248,4 +248,4 @@ def _renew(path: Path, pem: bytes) -> None:
     except errors.NoSpace as error:
         if not path.exists():
             raise
-        log.warning("%s stays as it was: %s", path, error)
+        log.warning("%s was not updated: %s", path, error)

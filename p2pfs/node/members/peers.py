@@ -45,7 +45,7 @@ class Peers:
         answer = hello(connection, self.caller)
         if (proven := connection.peer_id()) != answer.id:
             connection.close()
-            raise errors.IdentityRefused(f"{address} says that it is {answer.id}, its certificate that it is {proven}")
+            raise errors.IdentityRefused(f"{address} claims to be {answer.id}, but its certificate says {proven}")
         return connection, answer
 
     def _connect(self, address: str, id: str | None, handshake_s: float) -> Connection:

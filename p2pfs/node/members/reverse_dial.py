@@ -103,12 +103,12 @@ class ReverseConnections:
         while not self._offers:
             self._more.clear()
             if not self._more.wait(max(0.0, end - time.monotonic())):
-                raise errors.Unreachable(f"it cannot be dialled, and lent no connection within {wait_s:g} s")
+                raise errors.Unreachable(f"it cannot be dialled, and opened no reverse connection within {wait_s:g} s")
         mine = self._offers.popleft()
         mine.is_taken.set()
         mine.is_ready.wait()
         if mine.connection is None:
-            raise errors.Unreachable("the connection that it lent was closed")
+            raise errors.Unreachable("its reverse connection was closed")
         return mine.connection
 
 
@@ -156,7 +156,7 @@ class ReverseDialer:
                 connection.close()
                 raise
         except errors.P2pfsError as error:
-            log.debug("%s cannot be lent a connection: %s", member.name, error)
+            log.debug("cannot open a reverse connection to %s: %s", member.name, error)
             self._not_before[member.id] = time.monotonic() + RETRY_S
             return
         finally:

@@ -104,7 +104,9 @@ class AntiEntropy:
         end = time.monotonic() + CATCH_UP_S
         while self._cluster.knows_nobody:
             if time.monotonic() > end:
-                raise errors.Unready("this node has met no other yet, so it cannot know; see [cluster] seeds")
+                raise errors.Unready(
+                    "this node has not contacted any other member yet, so it cannot know; see [cluster] seeds"
+                )
             green.sleep(MEET_S)
         self._questions.ask(None, 2 * CATCH_UP_S)
 
@@ -134,7 +136,7 @@ class AntiEntropy:
             if member.id == self._cluster.id:
                 continue
             if member.id not in asked:
-                why = "it cannot be reached" if member.is_reachable else "it is away"
+                why = "it cannot be reached" if member.is_reachable else "it is dead"
             else:
                 said: str | None = asked[member.id].value
                 why = SILENT if said is None else said
@@ -167,7 +169,7 @@ class AntiEntropy:
                     if not all(pin.removed or pin.key in known for pin in here):
                         return False
         except errors.P2pfsError as error:
-            log.warning("cannot tell which pins %s knows: %s", peer.member.name, error)
+            log.warning("cannot determine which pins %s has: %s", peer.member.name, error)
             return False
         return True
 
@@ -200,7 +202,9 @@ class AntiEntropy:
         left_out = self._catalog.left_out
         for number in range(pins.BUCKETS):
             if time.monotonic() > end:
-                raise errors.DeadlinePassed(f"levelling bucket {number} of {pins.BUCKETS} after {COMPARE_S:g} s")
+                raise errors.DeadlinePassed(
+                    f"syncing catalog partition {number} of {pins.BUCKETS} after {COMPARE_S:g} s"
+                )
             if self._catalog.left_out - left_out > LEFT_OUT_MOST:
                 raise errors.NoSpace(f"{self.pinning.full_text()} on this node")
             if theirs.buckets[number] == ours.buckets[number]:
@@ -240,12 +244,12 @@ class AntiEntropy:
             for part in answer:
                 left -= len(part)
                 if left < 0:
-                    raise errors.TooBig(f"over {BUCKET_BYTES} bytes of records in bucket {number}")
+                    raise errors.TooBig(f"over {BUCKET_BYTES} bytes of records in catalog partition {number}")
                 there.extend(self.pinning.read(part))
             return answer.result
 
         # Without an overall deadline, a peer could send timely parts forever.
-        with green.deadline(max(0.0, end - time.monotonic()), f"levelling bucket {number} of {pins.BUCKETS}"):
+        with green.deadline(max(0.0, end - time.monotonic()), f"syncing catalog partition {number} of {pins.BUCKETS}"):
             alone = pins.split_digests(peer.call("catalog", use))
         return self.pinning.run(self._catalog.pick, number, alone), there
 
@@ -278,8 +282,9 @@ class AntiEntropy:
         path = self._folder / f"catalog-dropped-{self.pinning.now_ms()}.jsonl"
         self.pinning.run(write_snapshot, path, records, len(records))
         log.warning(
-            "%d pins were removed while this node was away, longer ago than tombstones live: %s lacks them, so they "
-            "are removed here too; they are written to %s", len(records), name, path,
+            "%d pins were removed while this node was down, and their tombstones have "
+            "expired: %s does not have them, so they are removed here too; they are written "
+            "to %s", len(records), name, path,
         )
         # Use the smallest later stamp, so that a pin that was written again in the meantime wins.
         ours = self._cluster.id
@@ -298,10 +303,10 @@ class AntiEntropy:
         if oldest is None or not pins.is_past(oldest, until_ms) or self._cluster.absent():
             return 0
         if missed := self.compare_all(ALL_PAST):
-            log.info("old tombstones stay: the catalog could not be compared with %s", ", ".join(missed))
+            log.info("keeping old tombstones: the catalog could not be compared with %s", ", ".join(missed))
             return 0
         gone = self.pinning.run(self._catalog.purge, until_ms)
-        log.info("let go of %d old tombstones", gone)
+        log.info("purged %d old tombstones", gone)
         return gone
 
 
@@ -309,9 +314,9 @@ def parse_digests(body: bytes) -> Digests:
     """Parse a DIGESTS response: 256 lines of 32 hex digits, then decimal milliseconds. Raises ProtocolError."""
     *lines, purged = body.split(b"\n")
     if len(lines) != pins.BUCKETS or not all(map(_DIGEST.fullmatch, lines)):
-        raise errors.ProtocolError("an answer to DIGESTS has 256 lines of 32 hex digits and one of milliseconds")
+        raise errors.ProtocolError("a DIGESTS response must have 256 lines of 32 hex digits and one of milliseconds")
     if not purged.isdigit() or len(purged) > 15:
-        raise errors.ProtocolError("the last line of an answer to DIGESTS is no number of milliseconds")
+        raise errors.ProtocolError("the last line of a DIGESTS response is not a number of milliseconds")
     return Digests([int(line, 16) for line in lines], int(purged))
 
 

@@ -46,7 +46,7 @@ def not_taken(answer: bytes) -> errors.P2pfsError | None:
     """Return the error if a PIN response says that the member rejected some records. Raises ProtocolError."""
     told = wire.parse_json(answer, dict)
     if told.get("refused"):
-        return errors.Refused("it takes no stamp so far in the future; check the clocks of both nodes")
+        return errors.Refused("it rejects a timestamp so far in the future; check the clocks of both nodes")
     if told.get("full"):
         return errors.NoSpace("its catalog is full; see [storage] max_pins there")
     return None
@@ -145,7 +145,7 @@ class ReplicatedCatalog:
             while (now_ms := self.clock.confirmed_ms()) and (changed := self.run(self.catalog.settle, now_ms)):
                 self._tell(changed)
         except errors.NoSpace as error:
-            log.warning("pins that expired are not removed yet: %s", error)
+            log.warning("expired pins are not removed yet: %s", error)
             return JOURNAL_RETRY_S
         return EXPIRE_S
 
@@ -189,7 +189,9 @@ class ReplicatedCatalog:
     def check_room(self) -> None:
         """Raise NoSpace if the catalog is full or its disk has failed. Call it before storing blocks for a new pin."""
         if fault := self._cluster.membership.me.fault:
-            raise errors.NoSpace(f"the disk of this node takes nothing: {fault}; use another node until it is mended")
+            raise errors.NoSpace(
+                f"the disk of this node accepts no writes: {fault}; use another node until it is repaired"
+            )
         if self.catalog.is_full:
             raise errors.NoSpace(self.full_text())
 
@@ -297,10 +299,13 @@ class ReplicatedCatalog:
                 if not heard and not peer.member.drains:
                     holders.append(peer.member.id)
             except errors.P2pfsError as error:
-                log.warning("%s did not take a catalog record, it will by comparison: %s", peer.member.name, error)
+                log.warning(
+                    "%s did not take a catalog record; anti-entropy will deliver it: %s",
+                    peer.member.name, error,
+                )
             finally:
                 if heard:
-                    log.info("%s knows of a later removal of what is pinned here", peer.member.name)
+                    log.info("%s has a newer removal of a pin that was made here", peer.member.name)
                     tombstones.append(heard)
 
         pushes = [self._group.spawn(f"push-{peer.member.name}", push, peer) for peer in self._cluster.live_peers()]
@@ -336,6 +341,6 @@ class ReplicatedCatalog:
         try:
             self._take(self.catalog.journal_steps())
         except errors.NoSpace as error:
-            log.warning("%s; again in %g s", error, JOURNAL_RETRY_S)
+            log.warning("%s; retrying in %g s", error, JOURNAL_RETRY_S)
             return JOURNAL_RETRY_S
         return JOURNAL_S

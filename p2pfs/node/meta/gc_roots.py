@@ -118,7 +118,7 @@ def pins_of(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:
                 max(replicas, value.get("replicas", 1)), value.get("blocks", 1), value.get("at", 0) // 1000, 0, ORIGIN,
             )
         except (errors.BadCid, KeyError, TypeError) as error:
-            raise errors.Corrupt(f"the ledger's row of {name!r} names no content: {error}") from None
+            raise errors.Corrupt(f"the ledger row of {name!r} has no valid content reference: {error}") from None
 
 
 def dropped_pin(dropped: Dropped) -> Pin:

@@ -106,7 +106,7 @@ class LedgerChecks:
             if not keeping.level.voters or not keeping.is_whole:
                 return
             if keeping.run(lambda: ledger.reserve.free_bytes() < 2 * ledger.path.stat().st_size):
-                self.copy_error = "" if ledger.journal.is_open else "the disk has no room for it"
+                self.copy_error = "" if ledger.journal.is_open else "the disk has no free space for it"
                 return
             draft = self._read_from_disk(ledger.journal.draft)
             with draft.file:

@@ -73,7 +73,7 @@ class LifecycleWorker:
             if keeping.keeper.voters and now_ms is not None:
                 keeping.run(keeping.ledger.forget, now_ms, int(self._grace_s() * 1000), GONE_DAYS)
         except (errors.Unreachable, errors.NoSpace) as error:
-            log.info("expiry in buckets goes on with the next pass: %s", error)
+            log.info("lifecycle expiry continues in the next pass: %s", error)
         return TICK_S
 
     def expire(self) -> int:
@@ -91,7 +91,7 @@ class LifecycleWorker:
                     gone += self._expire_marks(bucket, rule)
             gone += self._end_uploads(bucket.place.key, rules, now_ms)
         if gone:
-            log.info("removed what was due in buckets", extra={"rows": gone})
+            log.info("removed expired items from buckets", extra={"rows": gone})
         return gone
 
     def _expire_objects(self, bucket: Row, rule: dict[str, Any], now_ms: int) -> int:

@@ -97,4 +97,4 @@ class Objects:
             seen = ((bucket.place, THERE), (RowKey(OBJECT, name, key), ABSENT if newest is None else newest.seq))
             if not isinstance(self._proposer.change(Change(tuple(decide(bucket, newest, older)), seen)), RowKey):
                 return
-        raise errors.Refused(f"others write {buckets.SCHEME}{name}/{key[:200]} all the time; try again")
+        raise errors.Refused(f"too many concurrent writes to {buckets.SCHEME}{name}/{key[:200]}; try again")

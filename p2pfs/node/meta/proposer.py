@@ -100,7 +100,7 @@ class Proposer:
             return
         seq = self._questions.ask(None, LEADER_S + COMMIT_S)
         if not self._keeping.wait_for(seq, FRESH_S):
-            raise errors.Unready("this node's copy of the ledger lags behind; try again, or ask another node")
+            raise errors.Unready("this node's ledger replica lags behind; try again, or ask another node")
 
     @property
     def loss(self) -> str:
@@ -136,7 +136,9 @@ class Proposer:
         except errors.Unreachable as error:
             if sent_at is None:
                 raise errors.Unready(str(error)) from None
-            raise errors.Unreachable(f"{leader.member.name} went away; whether the change was made will show") from None
+            raise errors.Unreachable(
+                f"lost contact with {leader.member.name}; the change may or may not have been applied"
+            ) from None
 
     def _ask_newest(self, questions: list[None]) -> list[int]:
         return [self.with_leader(self.newest, self._catch_up, errors.Unreachable)] * len(questions)
@@ -232,7 +234,7 @@ class Proposer:
         try:
             if not done.wait(COMMIT_S):
                 why = self._keeping.write_error or self._trouble() or "too few voters answered in time"
-                raise errors.Unreachable(f"{why}; whether the change was made will show")
+                raise errors.Unreachable(f"{why}; the change may or may not have been applied")
         finally:
             del self._waiting[entry]
         if not happened[0]:
@@ -259,9 +261,11 @@ def loss_text(nodes: Iterable[str]) -> str:
 def check_quota(outcome: Outcome) -> None:
     """Raise QuotaExceeded if a bucket quota rejected the change, or NoSpace if the leader's disk is full."""
     if outcome == RowKey(FULL):
-        raise errors.NoSpace("the disk of the Raft leader is full: until it has room, objects can only be deleted")
+        raise errors.NoSpace(
+            "the disk of the Raft leader is full: until it has free space, objects can only be deleted"
+        )
     if isinstance(outcome, RowKey) and outcome.kind == FULL:
-        raise errors.QuotaExceeded(f"the bucket {outcome.bucket} may not hold so much; see p2pfs-cli s3 quota")
+        raise errors.QuotaExceeded(f"the bucket {outcome.bucket} would exceed its quota; see p2pfs-cli s3 quota")
 
 
 def _weight_of_all(changes: list[Change]) -> int:
@@ -284,7 +288,7 @@ def parse_newest(answer: bytes) -> tuple[int, AppendEntries | None]:
     number, _, rest = answer.partition(b"\n")
     message = from_wire(rest) if rest else None
     if not number.isdigit() or len(number) > 18 or not isinstance(message, AppendEntries | None):
-        raise errors.ProtocolError("an answer to NEWEST has the number of a change, and commands")
+        raise errors.ProtocolError("a NEWEST response must have a change number and commands")
     return int(number), message
 
 
@@ -298,4 +302,4 @@ def _outcome(row: object) -> Outcome:
         return row
     if isinstance(row, list) and len(row) == 4:
         return RowKey(*row)
-    raise errors.ProtocolError("an answer to ENTER has numbers of changes, and places")
+    raise errors.ProtocolError("an ENTER response must have change numbers and places")

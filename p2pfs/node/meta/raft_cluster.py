@@ -85,7 +85,7 @@ class RaftCluster:
         try:
             self.learn_from(peer, waits)
         except errors.P2pfsError as error:  # the peer runs an older version or is stopping; another one will do
-            log.debug("%s teaches nothing: %s", peer.member.name, error)
+            log.debug("cannot catch up from %s: %s", peer.member.name, error)
             self._last = RaftEvent()
             return pause_s
         return 0.0 if keeping.keeper.level != had else pause_s
@@ -132,7 +132,7 @@ class RaftCluster:
         keeping = self._keeping
         after, keeper, term = map(request.get, ("after", "keeper", "term"))
         if type(after) is not int or not isinstance(keeper, str) or member_of(keeper) != member:
-            raise errors.ProtocolError("LEARN says after which change, and who has the copy")
+            raise errors.ProtocolError("LEARN requires the change to start after, and the holder of the replica")
         self._note_copy(keeper)
         level = level_from_wire(request["level"]) if "level" in request else AppliedState()
         keeping.note(keeping.keeper.hear_of(now_s(), level.position))
@@ -226,7 +226,7 @@ class RaftCluster:
         if keeper.is_stuck:
             away = self._away()
             why = (
-                f"most voters were lost or restored, and the others wait for {', '.join(away)}, who may know newer "
+                f"most voters were lost or restored, and the others wait for {', '.join(away)}, which may have newer "
                 f"changes; start {' and '.join(away)}"
             )
         else:
@@ -259,7 +259,7 @@ class RaftCluster:
         if silent:
             raise errors.Unready(
                 f"this node does not know whether there are buckets, and {', '.join(silent)} cannot be asked; bring "
-                "back who is away, or strike who is gone (forget)"
+                "back dead members, or `p2pfs-cli forget` those that are gone for good"
             )
         return False
 
@@ -274,14 +274,14 @@ class RaftCluster:
                 return
             cluster = self._keeping.cluster
             if not self._bootstrap.begin(now_s(), (it.id for it in cluster.members())):
-                raise errors.Unready("another node begins the ledger just now; try again in a moment")
+                raise errors.Unready("another node is creating the ledger; try again in a moment")
             try:
                 while to_ask := self._bootstrap.to_ask:
                     for id in sorted(to_ask):
                         if self._ask(id):
                             return
                 self._keeping.begin(founded(self._keeping.id))
-                log.info("this node begins the ledger, for buckets and what is in them")
+                log.info("this node is creating the ledger for buckets and objects")
             finally:
                 self._bootstrap.end()
 
@@ -301,7 +301,7 @@ class RaftCluster:
             self.learn_from(peer)
             return True
         if not reply.is_promised:
-            raise errors.Unready("another node begins the ledger just now; try again in a moment")
+            raise errors.Unready("another node is creating the ledger; try again in a moment")
         self._bootstrap.answered(id, reply)
         return False
 
@@ -319,7 +319,7 @@ def _parse_reply(body: bytes) -> BootstrapReply:
     if type(told.get("is_promised")) is not bool or not all(
         isinstance(them, list) and all(isinstance(it, str) for it in them) for them in lists
     ):
-        raise errors.ProtocolError("an answer to FOUND has a promise, voters and members")
+        raise errors.ProtocolError("a FOUND response must have a promise, voters and members")
     return BootstrapReply(told["is_promised"], tuple(told["voters"]), tuple(told["members"]))
 
 
@@ -345,13 +345,13 @@ def parse_news(body: bytes) -> RaftEvent:
         leader=head.get("clerk", ""), sender=head.get("sender", ""), leader_term=head.get("leader_term", 0)
     )
     if list(map(type, news[3:6])) != [str, str, int]:
-        raise errors.ProtocolError("an answer to LEARN names the leader, its sender and a term")
+        raise errors.ProtocolError("a LEARN response must name the leader, its sender and a term")
     if head.get("page") is not None:
         rows = [Row.from_wire(row) for row in wire.parse_json(rest, list)]
         return news._replace(page=_page(head["page"], head.get("history", [])), rows=rows, digest=head.get("digest"))
     message = from_wire(rest) if rest else None
     if not isinstance(message, AppendEntries | None):
-        raise errors.ProtocolError("an answer to LEARN has commands")
+        raise errors.ProtocolError("a LEARN response must have commands")
     return news._replace(recent=message)
 
 
@@ -360,4 +360,4 @@ def _page(page: Any, history: Any) -> SnapshotChunk:
         after, up_to, level = page
         if all(type(number) is int and number >= 0 for number in (after, up_to)):
             return SnapshotChunk(after, up_to, level_from_wire([*level, *history]))
-    raise errors.ProtocolError("an answer to LEARN says of what its page is")
+    raise errors.ProtocolError("a LEARN response must say what its page belongs to")

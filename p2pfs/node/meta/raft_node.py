@@ -181,7 +181,9 @@ class RaftNode:
     def check_whole(self, beginnings: int) -> None:
         """Raise Unready unless the table is complete and still in the generation `beginnings`."""
         if not self.is_whole or beginnings != self.beginnings:
-            raise errors.Unready(f"{self.name} has no complete copy of the ledger now; try again, or ask another node")
+            raise errors.Unready(
+                f"{self.name} has no complete replica of the ledger now; try again, or ask another node"
+            )
 
     def read_any(self, query: Callable[[LedgerReader], T]) -> T:
         """Like `read`, but also works on an incomplete table. Raises Unready while the ledger is being replaced."""
@@ -209,7 +211,7 @@ class RaftNode:
         except errors.Corrupt as damage:
             if not keeper.is_halted:
                 self.reopen(str(damage))
-        raise errors.Unready(f"{self.name} is rebuilding its copy of the ledger; try again, or ask another node")
+        raise errors.Unready(f"{self.name} is rebuilding its replica of the ledger; try again, or ask another node")
 
     @property
     def name(self) -> str:
@@ -259,7 +261,10 @@ class RaftNode:
         if step.level is not None:  # apply at once: batching would save little CPU time and no latency
             self._became(step.level, self._insist(self.ledger.apply, step.apply, step.level), step.apply)
         if step.superseded_by:
-            log.warning("this node's ledger is not the leader's: it is fetched anew, and what differs is kept")
+            log.warning(
+                "this node's ledger has diverged from the leader's: fetching it again, and keeping the changes that "
+                "differ"
+            )
             saved = restarted(self.keeper.voters, step.superseded_by)
             self._supersede = functools.partial(ledger_recovery.supersede, self.path, saved, self._is_same_history)
 
@@ -300,7 +305,7 @@ class RaftNode:
                     return self._thread.run(job, *args, **kwargs)
                 except errors.NoSpace as error:
                     if str(error) != self.write_error:
-                        log.error("the ledger cannot be written: %s; it is tried again every %g s", error, RETRY_S)
+                        log.error("the ledger cannot be written: %s; retrying every %g s", error, RETRY_S)
                     self.write_error = str(error)
                     green.sleep(RETRY_S)
         finally:
@@ -309,7 +314,7 @@ class RaftNode:
     def _became(self, level: AppliedState, changed: Changed, entries: Sequence[LogEntry]) -> None:
         if level.voters != self.level.voters:
             names = (self.cluster.name_of(member_of(id)) for id in level.voters)
-            log.info("the ledger has these keepers now", extra={"keepers": ", ".join(sorted(names))})
+            log.info("the ledger's voters changed", extra={"keepers": ", ".join(sorted(names))})
         self.level = level
         self._digests += changed.digests
         if len(self._digests) > 2 * DIGESTS:

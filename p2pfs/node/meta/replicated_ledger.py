@@ -80,7 +80,9 @@ class ReplicatedLedger:
         if trouble := self.proposer.loss or self._why_no_leader():
             yield Problem("at-risk", trouble)
         elif not keeping.is_whole or self._reports.is_pending:
-            yield Problem("degraded", f"{name} is rebuilding its copy of the ledger; garbage collection waits for it")
+            yield Problem("degraded", (
+                f"{name} is rebuilding its replica of the ledger; garbage collection waits for it"
+            ))
         elif not keeper.leader:
             yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election")
         elif keeping.id not in keeper.voters and self._cluster.id in map(member_of, keeper.voters):
@@ -91,9 +93,11 @@ class ReplicatedLedger:
                 "discarded; see `p2pfs-cli ledger conflicts`, then run `p2pfs-cli ledger restore` or `ledger discard`"
             ))
         if keeping.write_error:
-            yield Problem("at-risk", f"{name} cannot write its ledger ({keeping.write_error}); look at its disk")
+            yield Problem("at-risk", f"{name} cannot write its ledger ({keeping.write_error}); check its disk")
         elif keeping.is_disk_full:
-            yield Problem("degraded", f"the disk of {name} is full, and its ledger lives on a reserve; make room")
+            yield Problem("degraded", (
+                f"the disk of {name} is full, and its ledger is using reserved space; free some space"
+            ))
         elif self.checks.copy_error:
             yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.copy_error}")
 
@@ -196,7 +200,7 @@ class ReplicatedLedger:
         target = next((voter for voter in voters if member in ("", member_of(voter))), None)
         if target is None:
             names = self._cluster.names(map(member_of, voters)) or "none"
-            raise errors.Refused(f"only another voter that answers can become the leader; these are: {names}")
+            raise errors.Refused(f"only another reachable voter can become the leader; these are: {names}")
         keeping.note(keeper.transfer(now_s(), target))
         end = time.monotonic() + TRANSFER_S
         while keeper.leader != target:

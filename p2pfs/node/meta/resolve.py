@@ -167,7 +167,7 @@ def _way_back(parts: list[str], pinning: ReplicatedCatalog, grace_s: float) -> s
 
 def _by_sha256(digest: str, pinning: ReplicatedCatalog) -> Found:
     if len(digest) != 64 or set(digest) - set("0123456789abcdef"):
-        raise errors.UsageError(f"sha256:{digest[:80]}: 64 hex digits are wanted, as sha256sum prints them")
+        raise errors.UsageError(f"sha256:{digest[:80]}: expected 64 hex digits, as sha256sum prints them")
     pin = pinning.run(pinning.catalog.find_sha256, digest)
     if pin is None:
         raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")

@@ -130,8 +130,8 @@ def parse_seen(answer: bytes) -> dict[str, int] | None:
     if told is None:
         return None
     if not isinstance(told, dict) or len(told) > MOST:
-        raise errors.ProtocolError(f"what a member has seen is an object of at most {MOST} ids")
+        raise errors.ProtocolError(f"a member's watermarks must be an object of at most {MOST} ids")
     for id, ms in told.items():
         if not ID.fullmatch(id) or type(ms) is not int or not 0 <= ms < _MAX_MS:
-            raise errors.ProtocolError(f"a member has seen {ascii(id)[:60]} until {ascii(ms)[:60]}")
+            raise errors.ProtocolError(f"invalid watermark for {ascii(id)[:60]}: {ascii(ms)[:60]}")
     return told

@@ -369,13 +369,13 @@ class Audit:
         """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
         if report.unreadable:
             return (
-                f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: what they want "
-                "is not known; bring back who has them, or remove their pins"
+                f"{len(report.unreadable)} roots cannot be read, the first is {report.unreadable[0]}: their blocks are "
+                "unknown; bring back the nodes that hold them, or remove their pins"
             )
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
         if (gc_result.rows or not self.is_done_once) and not self._live_set.saw_all():
             self._agenda.fail(AuditWork.WALK)
-            return "the catalog was damaged, and is begun anew from its journal: its pins are walked again in a moment"
+            return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
         # Check again after the sync, because a member may have gone down during it.
         collection = self._collection
         if obstacle := collection.obstacle() or collection.meet_all() or collection.obstacle():
@@ -385,5 +385,5 @@ class Audit:
             return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
         if not self._live_set.enter_recent(self._count_news):
             self._agenda.fail(AuditWork.RECENT)
-            return "pins that just came could not be walked yet"
+            return "new pins could not be walked yet"
         return ""

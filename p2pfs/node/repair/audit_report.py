@@ -79,5 +79,5 @@ class AuditRequest:
     def report(self) -> AuditReport:
         """The report, available once `done` is set. Raises the error of a failed pass."""
         if self._report is None:
-            raise self._error or errors.InternalError("the pass is not over")
+            raise self._error or errors.InternalError("the pass has not finished")
         return self._report

@@ -28,8 +28,8 @@ log = logging.getLogger(__name__)
 MOST = 50_000
 """The most blocks that one pass collects. They stay in memory, about 10 MB, until all safety checks have passed."""
 LACKING = (
-    "the catalog was begun anew while there were blocks already: put catalog.jsonl back and restart the node, or let "
-    "it meet a member that knows the pins"
+    "the catalog was reset while this node had blocks: put catalog.jsonl back and restart the node, or connect it to a "
+    "member that has the pins"
 )
 CLOCK_S = 60.0
 """A member with a larger clock skew blocks garbage collection, because block ages cannot be trusted."""
@@ -99,10 +99,10 @@ class GarbageCollector:
         """Return why garbage collection is blocked now, or an empty string."""
         cluster = self._cluster
         if cluster.knows_nobody:
-            return "none of the seeds was met yet: they may know pins that are not known here"
+            return "no seed has been reached yet: the seeds may have pins that this node does not"
         if away := cluster.absent():
             names = ", ".join(member.name for member in away)
-            return f"{names}: away, and may know pins that are not known here; bring it back, or strike it (forget)"
+            return f"{names}: dead, and may have pins that this node does not; bring it back, or `p2pfs-cli forget` it"
         if unmet := cluster.membership.unmet():
             row, teller = unmet[0]
             more = f", and {len(unmet) - 1} more" if len(unmet) > 1 else ""
@@ -110,7 +110,9 @@ class GarbageCollector:
             says = f"{cluster.name_of(teller)} says that it is a member"
             return f"{row.name} at {place}{more}: {says}, and it cannot be reached"
         if cluster.membership.left_out:
-            return "there are more members than the list has room for; strike those that are gone (forget), and restart"
+            return (
+                "there are more members than the list has room for; `p2pfs-cli forget` those that are gone, and restart"
+            )
         if self._lacks_records() and not cluster.live_peers():
             return LACKING
         return self._unconfirmed
@@ -126,7 +128,7 @@ class GarbageCollector:
         try:
             self._refresh()
         except errors.P2pfsError as error:
-            return f"what buckets refer to is not known: {error}"
+            return f"cannot determine which blocks the buckets use: {error}"
         if self._lacks_records():
             if not any(_has_records(peer) for peer in self._cluster.live_peers()):
                 return LACKING
@@ -155,7 +157,7 @@ def _has_records(peer: Peer) -> bool:
     try:
         answer = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH")), dict)
     except errors.P2pfsError as error:
-        log.info("%s does not say whether its catalog is whole: %s", peer.member.name, error)
+        log.info("%s does not report whether its catalog is complete: %s", peer.member.name, error)
         return False
     return answer.get("lacks_records") is False
 

@@ -187,9 +187,9 @@ class Repair:
                 if not is_new:  # a reader was faster, or the corrupt file could not be moved: verify it
                     self._local.run(self._local.store.read, block, view)
             self._count(length)
-            log.info("a good copy of %s is here again", cid)
+            log.info("the local replica of %s is repaired", cid)
         except errors.P2pfsError as error:
-            log.warning("there is no good copy of %s here: %s", cid, error)
+            log.warning("there is no good replica of %s here: %s", cid, error)
             self._leave_to_comparison()
 
     def _rest(self) -> None:

@@ -120,7 +120,7 @@ class Scrub:
         """Stop the worker and any run, and save the progress. Does not raise if the disk is full."""
         self._group.close()
         if self._run is not None:
-            self._run.end(errors.Interrupted("the node stops; what was verified is kept"))
+            self._run.end(errors.Interrupted("the node is stopping; scrub progress is kept"))
         self._save()
 
     def run_now(self) -> Run:
@@ -274,7 +274,7 @@ class Scrub:
             # Losing the state only causes repeated work, so a full disk does not stop the worker.
             self._is_unsaved = True
             if not self._save_failed:
-                log.warning("what was scrubbed is not remembered on disk for now: %s", error)
+                log.warning("cannot save the scrub progress for now: %s", error)
             self._save_failed = True
 
 

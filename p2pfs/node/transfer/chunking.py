@@ -73,7 +73,7 @@ def _add_bytes(file: FileIngest, fd: int, path: bytes, size: int) -> None:
     file.read_here = metrics.traffic("local", "STORE")
     found = os.fstat(fd)
     if not stat.S_ISREG(found.st_mode):
-        raise errors.Refused(f"{show(path)} is no regular file; send what it gives as a stream")
+        raise errors.Refused(f"{show(path)} is not a regular file; send its content as a stream")
     # Use a native thread: a network file system may block even on an empty file, which would stall the hub.
     if not size and file.ingest.local.run(_hides_bytes, fd, path):
         raise Unread(f"the system says that {show(path)} is empty, and it is not; send it as a stream")

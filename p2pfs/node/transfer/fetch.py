@@ -95,7 +95,7 @@ class Fetcher:
         try:
             self._local.put(cid.multihash, data, is_verified=True)
         except errors.NoSpace as error:
-            log.info("a fetched block is not kept here: %s", error)
+            log.info("a fetched block was not stored locally: %s", error)
 
     def _from_peers(self, cid: CID, view: memoryview, was_here: bool) -> int:
         return HedgedRead(self._local, self._cluster, self._buffers, self._copies(), cid).run(

@@ -161,10 +161,10 @@ class HedgedRead:
         if silent:
             text += f"; no answer from {cluster.names(silent)}"
         if absent:
-            text += f"; not asked, since they are away: {', '.join(absent)}"
+            text += f"; not asked, since they are dead: {', '.join(absent)}"
         if damaged or was_here:
             where = cluster.names(damaged + [cluster.id] * was_here)
-            return errors.Corrupt(f"{text}; damaged copies on: {where}")
+            return errors.Corrupt(f"{text}; damaged replicas on: {where}")
         return errors.NotFound(text)
 
 

@@ -72,7 +72,7 @@ class LeaseRenewal:
             self._rows.seek(self._size)
             self._rows.write((bytes([not cid.is_leaf]) + cid.multihash).ljust(ROW, b"\0"))
         except OSError as error:
-            raise errors.NoSpace(f"no room for the list of a long store's blocks: {error.strerror}") from error
+            raise errors.NoSpace(f"no free space for the block list of a large upload: {error.strerror}") from error
         self._size += ROW
 
     def _step(self) -> float:

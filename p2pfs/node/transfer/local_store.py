@@ -86,7 +86,7 @@ class LocalStore:
 
     def _count_in_turn(self, is_needed: Callable[[], bool], wait_s: float) -> None:
         if not self._counting.acquire(timeout=wait_s):
-            raise errors.Busy("what is stored here is being counted, after an unclean stop; try again in a moment")
+            raise errors.Busy("local storage is being counted after an unclean stop; try again in a moment")
         try:
             if is_needed():
                 self._disk.run(self.store.recount)

@@ -151,7 +151,7 @@ class Reader:
                 return self._fetcher.block(cid, view)
         block = self._fetcher.branch(cid)
         if dag.kind(cid, block) == "directory":
-            raise errors.UsageError(f"{cid} is a directory; name a file inside it, or get the whole of it")
+            raise errors.UsageError(f"{cid} is a directory; name a file inside it, or get the whole directory")
         return dag.file_size(cid, block)
 
     def stream(self, cid: CID, start: int, stop: int, whose: str | None = None) -> Iterator[memoryview]:

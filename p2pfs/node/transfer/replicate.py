@@ -380,7 +380,7 @@ class Replicator:
                 else:
                     self._take_back_at(self._cluster.peer(id), blocks)
             except errors.P2pfsError as error:
-                log.warning("cannot take back %d blocks at %s: %s", len(blocks), self._cluster.name_of(id), error)
+                log.warning("cannot roll back %d blocks at %s: %s", len(blocks), self._cluster.name_of(id), error)
 
     @staticmethod
     def _take_back_at(peer: Peer, blocks: list[tuple[CID, int]]) -> None:
@@ -393,9 +393,9 @@ class Replicator:
         reasons = "; ".join(f"{self._cluster.name_of(id)}: {error}" for id, error in failures.items())
         absent = [member.name for member in self._cluster.absent()]
         if absent:
-            reasons += f"{'; ' if reasons else ''}away: {', '.join(absent)}"
+            reasons += f"{'; ' if reasons else ''}dead: {', '.join(absent)}"
         if any(isinstance(error, errors.NoSpace) for error in failures.values()):
-            return errors.NoSpace(f"{len(holders)} of the {quorum} nodes needed have room for {cid} ({reasons})")
+            return errors.NoSpace(f"{len(holders)} of the {quorum} nodes needed have free space for {cid} ({reasons})")
         return errors.TooFewNodes(
             f"{len(holders)} of the {quorum} nodes needed took {cid} ({reasons}); bring nodes back, "
             "or ask for less with --replicas or [cluster] write_quorum"

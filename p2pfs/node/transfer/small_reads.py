@@ -104,7 +104,7 @@ class SmallReader:
         right = _verified(cids, blocks) if is_little else self._local.run(_verified, cids, blocks)
         if len(right) < len(blocks):
             metrics.BLOCKS_CORRUPT.inc()
-            peer.accuse("sent wrong bytes for a small block, or others than it was asked for")
+            peer.accuse("sent wrong bytes for a small block, or blocks that were not requested")
         found.update(right)
 
     # --- hedged reads --------------------------------------------------------------------------------
