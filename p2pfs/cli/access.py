@@ -15,7 +15,7 @@ DAY_S = 24 * 3600.0
 YEAR_S = 365 * DAY_S
 ROTATE = (
     "It knows the cluster's secret and can come back with another identity: replace the secret now "
-    "(docs/SECURITY.md, A stolen machine)."
+    "(see secret_file in `man node.ini`)."
 )
 
 
@@ -26,9 +26,9 @@ def forget(call: Call) -> int:
         call.output.result(plain(forgotten), f"{forgotten.name} {forgotten.id[:12]} is forgotten")
         return 0
     revoked = call.client.revoke(call.options["NODE"])
-    lines = [f"{revoked.name or 'whoever it is'} {revoked.id} is revoked: no node serves it any more"]
+    lines = [f"{revoked.name or 'identity'} {revoked.id} is revoked: no node serves it any more"]
     if revoked.untold:
-        lines.append(f"not told yet, and told when they meet one that knows: {', '.join(revoked.untold)}")
+        lines.append(f"not notified yet (they learn it from any node that knows): {', '.join(revoked.untold)}")
     # An unknown ID may still belong to a former member.
     lines.append(ROTATE if revoked.name else f"If it was a member: {ROTATE[0].lower()}{ROTATE[1:]}")
     call.output.result(plain(revoked), "\n".join(lines))
@@ -48,7 +48,7 @@ def grant(call: Call) -> int:
         f"{granted.path}: {granted.name} may {granted.role} until {until}; id {granted.id}",
     )
     call.output.remark(
-        f"use it with --node=HOST:PORT --tls-dir={granted.path}; p2pfs-cli forget --revoke {granted.id} takes it back"
+        f"use it with --node=HOST:PORT --tls-dir={granted.path}; p2pfs-cli forget --revoke {granted.id} revokes it"
     )
     return 0
 
@@ -64,7 +64,7 @@ def invite(call: Call) -> int:
     call.output.result(plain(invited), invited.token)
     left = units.format_duration(max(0.0, invited.expires - time.time()))
     whom = "one machine" if invited.once else "any machine that has it"
-    call.output.remark(f"lets {whom} join for {left}; type there: p2pfs-node join TOKEN --listen=HOST:PORT")
+    call.output.remark(f"lets {whom} join for {left}; run there: p2pfs-node join TOKEN --listen=HOST:PORT")
     if is_loopback(invited.address):
         call.output.remark(f"only on this machine: the node is at {invited.address} ([node] listen, advertise)")
     return 0
@@ -79,7 +79,7 @@ def token(call: Call) -> int:
     if made.url:
         call.output.remark(f"this node serves HTTP at {made.url}")
     else:
-        call.output.remark(f"this node has no HTTP door: {made.why_closed}; others of the cluster take the token, too")
+        call.output.remark(f"this node has no HTTP gateway: {made.why_closed}; other nodes accept the token")
     return 0
 
 
@@ -90,12 +90,12 @@ def web(call: Call) -> int:
     lasts_s = call.duration("--expires")
     made = _most(call, DAY_S if lasts_s is None else lasts_s)
     if not made.url:
-        raise errors.Unready(f"the node has no HTTP door: {made.why_closed or 'it does not say why'}")
+        raise errors.Unready(f"the node has no HTTP gateway: {made.why_closed or 'no reason given'}")
     link = f"{made.url}login?token={made.token}"
     call.output.result({**plain(made), "link": link}, link)
-    call.output.remark(f"open it in a browser, and show it to nobody; {_what_it_is(made)}")
+    call.output.remark(f"open it in a browser, and keep it secret; {_what_it_is(made)}")
     if is_loopback(made.url.rstrip("/").partition("://")[2]):
-        call.output.remark("only browsers on the node's machine get there ([gateway] listen)")
+        call.output.remark("only browsers on the node's machine can reach it ([gateway] listen)")
     return 0
 
 
@@ -114,4 +114,4 @@ def _most(call: Call, lasts_s: float) -> AccessToken:
 
 def _what_it_is(made: AccessToken) -> str:
     until = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(made.expires))
-    return f"role {made.role}, until {until}; p2pfs-cli forget --revoke {made.id} takes it back"
+    return f"role {made.role}, until {until}; p2pfs-cli forget --revoke {made.id} revokes it"

@@ -63,12 +63,12 @@ class Call:
         """Report an expired deadline with the `--timeout` value, since operations know only the time remaining."""
         try:
             if self._is_late():
-                raise errors.DeadlinePassed("there is no time left")
+                raise errors.DeadlinePassed("the deadline has passed")
             yield
         except errors.DeadlinePassed:
             if not self._is_late():
                 raise
-            raise errors.DeadlinePassed(f"not done within {self.timeout_s:g} s; give it more with --timeout") from None
+            raise errors.DeadlinePassed(f"not done within {self.timeout_s:g} s; increase --timeout") from None
 
     def _is_late(self) -> bool:
         return self.timeout_s is not None and time.monotonic() >= self._begin_s + self.timeout_s
@@ -110,7 +110,7 @@ class Call:
             return False
         if self.options["--passphrase"] or passphrase_file is not None:
             if key_file is not None or self.options["--convergent"]:
-                raise errors.UsageError("the key comes from one place: a passphrase, or a key file")
+                raise errors.UsageError("give either a passphrase or a key file, not both")
             return "passphrase"
         if self.options["--convergent"]:
             return "convergent"
@@ -133,7 +133,7 @@ class Call:
         try:
             entered = getpass.getpass("passphrase: ")
             if self.options["store"] and getpass.getpass("again: ") != entered:
-                raise errors.UsageError("these were two passphrases; nothing was stored")
+                raise errors.UsageError("the passphrases do not match; nothing was stored")
         except EOFError:  # Ctrl-D
             raise errors.UsageError("no passphrase was entered") from None
         return entered
@@ -142,7 +142,7 @@ class Call:
         """Parse an option as a positive integer."""
         def parse(text: str) -> int:
             if not text.isdecimal() or int(text) < 1:
-                raise errors.UsageError(f"{text[:40]!r} is no whole number from 1 on")
+                raise errors.UsageError(f"{text[:40]!r} is not a positive integer")
             return int(text)
 
         found: int | None = self._value(option, parse)
@@ -175,7 +175,7 @@ def _given_ref(ref: str) -> str:
 def _too_late(number: int, frame: object) -> None:
     # Standard output may be what is blocked, so do not wait for it again at exit.
     silence_stdout()
-    raise errors.DeadlinePassed("the command's time is over")
+    raise errors.DeadlinePassed("the command's deadline has passed")
 
 
 def plain(value: Any) -> Any:

@@ -12,19 +12,19 @@ if TYPE_CHECKING:
     from p2pfs.client.diagnosis import Finding
     from p2pfs.client.reports import Facts
 
-LOOKED_AT = "clocks, disks, limits, who reaches whom, versions, settings"
+LOOKED_AT = "clocks, disks, limits, connectivity, versions, settings"
 
 
 def doctor(call: Call) -> int:
     """Check all members through one node. Exits with 0 only if nothing is wrong."""
     from p2pfs.client.diagnosis import Finding, findings
 
-    call.output.remark("asking all members; this takes some seconds")
+    call.output.remark("checking all members")
     try:
         nodes = _facts(call)
         found = [*findings(nodes), *_verdict(call)]
         if nodes[0].is_older:
-            found.append(Finding(nodes[0].name, "it cannot ask the others how they are", "ask a newer node", False))
+            found.append(Finding(nodes[0].name, "it cannot check the other nodes", "use a newer node", False))
     except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused) as error:
         from p2pfs.cli.no_node import why_no_node
 
@@ -74,6 +74,6 @@ def _verdict(call: Call) -> list[Finding]:
     found = [Finding("", text, "") for text in texts]
     if not status.reasons or status.reasons[0] not in texts:
         reason = f": {status.reasons[0]}" if status.reasons else ""
-        do = "`p2pfs-cli status` says all, and until when"
-        found.insert(0, Finding("", f"what is stored is {status.verdict}{reason}", do))
+        do = "`p2pfs-cli status` shows the details"
+        found.insert(0, Finding("", f"stored data is {status.verdict}{reason}", do))
     return found

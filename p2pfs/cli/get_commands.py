@@ -18,7 +18,7 @@ def get(call: Call) -> int:
     if call.options["--update"]:
         return update(call, target)
     if wrong := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
-        raise errors.UsageError(f"{wrong} goes with --update")
+        raise errors.UsageError(f"{wrong} requires --update")
     if is_stdout(target):
         write_file(call)
         return 0
@@ -32,7 +32,7 @@ def update(call: Call, target: str | None) -> int:
     """Update an existing directory, and count the new, changed, unchanged, deleted and kept files and links."""
     dry_run = call.options["--dry-run"]
     if call.options["--force"] or is_stdout(target):
-        raise errors.UsageError("--update makes a directory equal; it goes with no --force, and not to standard output")
+        raise errors.UsageError("--update synchronizes a directory; it cannot be used with --force or standard output")
     with call.output.progress(call.shown_ref) as progress:
         done = call.client.get(
             call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress
@@ -54,7 +54,7 @@ def chosen_target(call: Call) -> str | None:
     if target is None:
         return output
     if output is not None:
-        raise errors.UsageError(f"{target} and --output={output} both say where to put it; give one of them")
+        raise errors.UsageError(f"{target} and --output={output} both name the destination; give only one")
     if re.fullmatch("[0-9a-fA-F]{64}", call.ref):
         try:
             call.client.stat(call.ref)

@@ -52,39 +52,39 @@ def _matters(found: Status, now: float) -> Iterator[tuple[str, str]]:
     if found.health is not None:
         yield "blocks", _copies(found.health, is_short=bool(found.shortage))
     if found.left_bytes:
-        until = "nobody can know how long" if found.time_to_go_s is None else f"{lasted(found.time_to_go_s)} to go"
+        until = "time remaining unknown" if found.time_to_go_s is None else f"{lasted(found.time_to_go_s)} to go"
         yield "left", f"{size(found.left_bytes)} to copy or move, {until}"
     lost = found.lost_pins or []
     for pin in lost[:MAX_LOST]:
         yield "lost", f"{pin.cid}  {pin.name or '(no name)'}: {amount(pin.blocks, pin.bytes)}"
     if len(lost) > MAX_LOST:
-        yield "lost", f"and {len(lost) - MAX_LOST} more pins; --json names them"
-    yield "copies", (
-        f"{found.replicas} wanted, {found.replicas_possible} possible, {found.write_quorum} before a store is done"
+        yield "lost", f"and {len(lost) - MAX_LOST} more pins; --json lists them"
+    yield "replicas", (
+        f"{found.replicas} wanted, {found.replicas_possible} possible, write quorum {found.write_quorum}"
     )
     yield "pins", f"{found.pins}, and {found.tombstones} removed"
     if found.scarce_pins:
-        yield "few copies", (
-            f"{found.scarce_pins} of the pins want fewer copies than {found.replicas}; p2pfs-cli raise makes them more"
+        yield "low count", (
+            f"{found.scarce_pins} of the pins have a replica count below {found.replicas}; run p2pfs-cli raise"
         )
     if found.ledger is not None:
         yield from ledger_lines(found.ledger)
     if found.audit is not None:
         yield "audit", _audit(found.audit, now)
         if found.audit.held_up:
-            yield "gc", f"held up: {found.audit.held_up}"
+            yield "gc", f"blocked: {found.audit.held_up}"
         for cid in found.audit.unreadable[:MAX_LOST]:
-            yield "unreadable", f"{cid}: below it a branch cannot be read; p2pfs-cli explain {cid}"
+            yield "unreadable", f"{cid}: a branch block below it is unreadable; p2pfs-cli explain {cid}"
     if found.scrub is not None:
         yield "scrub", _scrub(found.scrub)
     if found.is_draining:
-        yield "drain", "under way; p2pfs-cli drain --wait tells when this node can be stopped"
+        yield "drain", "in progress; p2pfs-cli drain --wait returns when this node can be stopped"
     yield "space", (
         f"{amount(found.blocks, found.stored_bytes)} here, {size(found.free_bytes)} free"
-        + ("" if found.is_counted else "; not all counted yet")
+        + ("" if found.is_counted else "; still counting")
     )
     if found.quarantined:
-        yield "quarantine", f"files of bad blocks: {found.quarantined}"
+        yield "quarantine", f"corrupt block files: {found.quarantined}"
     yield "members", ", ".join(f"{count} {state}" for state, count in found.members.items())
     yield "node", (
         f"{found.node} {found.id[:12]} at {found.address or 'no address'}, version {found.version}, "
@@ -97,17 +97,17 @@ def _copies(figures: Figures, is_short: bool) -> str:
         f"{amount(blocks, size_bytes)} {what}"
         for blocks, size_bytes, what in (
             (figures.lost_blocks, figures.lost_bytes, "lost"),
-            (figures.silent_blocks, figures.silent_bytes, "out of reach"),
-            (figures.single_blocks, figures.single_bytes, "with a single copy"),
-            (figures.below_blocks, figures.below_bytes, "below their copies in all"),
+            (figures.silent_blocks, figures.silent_bytes, "unreachable"),
+            (figures.single_blocks, figures.single_bytes, "with a single replica"),
+            (figures.below_blocks, figures.below_bytes, "under-replicated"),
             (figures.missing_blocks, figures.missing_bytes, "to be fetched"),
-            (figures.displaced_blocks, figures.displaced_bytes, "where there is room instead of where they belong"),
+            (figures.displaced_blocks, figures.displaced_bytes, "displaced from full nodes"),
         ) if blocks
     ]
     live = amount(figures.live_blocks, figures.live_bytes)
     if kinds:
         return f"{live} live: {', '.join(kinds)}"
-    return f"{live} live" if is_short else f"{live} live, all with their copies"
+    return f"{live} live" if is_short else f"{live} live, all fully replicated"
 
 
 def ledger_lines(view: LedgerView) -> Iterator[tuple[str, str]]:
@@ -120,21 +120,21 @@ def ledger_lines(view: LedgerView) -> Iterator[tuple[str, str]]:
 def _audit(state: AuditState, now: float) -> str:
     parts = [f"{state.phase}, {state.done} of {state.total}" if state.is_running else "idle"]
     if state.last_end is None:
-        parts.append("no pass is through yet")
+        parts.append("no pass has finished yet")
     else:
         took = "" if state.last_s is None else f" and took {lasted(state.last_s)}"
         parts.append(f"the last pass ended {lasted(now - state.last_end)} ago{took}")
     if not state.is_current:
-        parts.append("not through with the last change")
+        parts.append("the latest change is not processed yet")
     return "; ".join(parts)
 
 
 def _scrub(state: ScrubState) -> str:
-    oldest = "not every block was verified yet"
+    oldest = "not every block has been verified yet"
     if state.oldest_s is not None:
         oldest = f"every block verified within {lasted(state.oldest_s)}"
     bad = f", {state.bad_blocks} bad" if state.bad_blocks else ""
     return (
-        f"{oldest} (wanted: {lasted(state.period_s)}); {'under way' if state.is_running else 'idle'}, "
+        f"{oldest} (target: {lasted(state.period_s)}); {'running' if state.is_running else 'idle'}, "
         f"{amount(state.blocks, state.bytes)} since the start{bad}"
     )

@@ -43,10 +43,10 @@ def page(verb: str) -> str:
         parts.append("REF, the name of something stored:\n" + grammar.section("REF, "))
     if verb in CODES:
         code, meaning = CODES[verb]
-        parts.append(f"Exit code {code}: {meaning}. The others: {PROGRAM} --help")
+        parts.append(f"Exit code {code}: {meaning}. For the others, see {PROGRAM} --help")
     parts.append("Examples:\n" + EXAMPLES[verb])
     everywhere = " ".join(grammar.names(text)[-1] for text in grammar.options_of_all())
-    parts.append(f"Options of all verbs, as {PROGRAM} --help explains them:\n  {everywhere}")
+    parts.append(f"Options of all verbs (see {PROGRAM} --help):\n  {everywhere}")
     return "\n\n".join(part.strip("\n") for part in parts) + "\n"
 
 

@@ -41,7 +41,7 @@ def ls(call: Call) -> int:
         return list_buckets(call)
     if options["--versions"]:
         if ref is None:
-            raise errors.UsageError("--versions is for one name: p2pfs-cli ls --versions NAME")
+            raise errors.UsageError("--versions requires a name: p2pfs-cli ls --versions NAME")
         return _versions(call, ref)
     is_for_people = sys.stdout.isatty() and not call.output.is_json
     rows = _ordered(call, _rows(call, ref, is_for_people))
@@ -69,13 +69,13 @@ def _rows(call: Call, ref: str | None, is_for_people: bool) -> Iterator[Shown]:
         is_any = True
         yield row
     if ref is not None and not is_any:
-        raise errors.NotFound(f"no name is like {ref!r}")
+        raise errors.NotFound(f"no name matches {ref!r}")
 
 
 def _ordered(call: Call, rows: Iterator[Row]) -> Iterator[Row]:
     column, is_reversed = call.options["--sort"], call.options["--reverse"]
     if column is not None and column not in ORDERS:
-        raise errors.UsageError(f"--sort: {column[:40]!r} is no column; there are {', '.join(ORDERS)}")
+        raise errors.UsageError(f"--sort: {column[:40]!r} is not a column; choose from {', '.join(ORDERS)}")
     found = rows if column is None else iter(sorted(rows, key=ORDERS[column]))
     return reversed(list(found)) if is_reversed else found
 
@@ -171,10 +171,10 @@ def _removed(call: Call) -> int:
             (plain(row), f"{row.cid!s:<59}  {row.size:>14}  {_utc(row.until)}  {row.name}") for row in rows
         )
     elif (first := next(rows, None)) is not None:
-        call.output.result({}, "removed; p2pfs-cli restore NAME brings each back until the time that is beside it:")
+        call.output.result({}, "removed; p2pfs-cli restore NAME brings each back until the time shown:")
         call.output.rows(({}, text) for text in table(itertools.chain([first], rows), _columns()))
     if unknown:
-        raise errors.NotFound(f"no removed name is like {', '.join(map(repr, unknown))}")
+        raise errors.NotFound(f"no removed name matches {', '.join(map(repr, unknown))}")
     return 0
 
 

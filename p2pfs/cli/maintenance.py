@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 MAX_NAMED = 20
 """Maximum number of pins in text output. --json lists more."""
-HOW_FAR = "p2pfs-cli status shows how far it is"
+HOW_FAR = "p2pfs-cli status shows its progress"
 
 
 def audit(call: Call) -> int:
@@ -25,7 +25,7 @@ def audit(call: Call) -> int:
         return 0
     call.output.result(plain(audited), _audited(audited))
     for cid in audited.unreadable:
-        call.output.finding(f"{cid}: below it a branch cannot be read; p2pfs-cli explain {cid}")
+        call.output.finding(f"{cid}: a branch block below it is unreadable; p2pfs-cli explain {cid}")
     if audited.missing_blocks:
         call.output.finding(
             f"{amount(audited.missing_blocks, audited.missing_bytes)} that belong here could not be fetched; "
@@ -39,12 +39,12 @@ def _audited(audited: Audited) -> str:
         f"compared {counted(audited.pins, 'pin')}, {amount(audited.blocks, audited.bytes)}, "
         f"in {lasted(audited.seconds)}",
         f"fetched {amount(audited.fetched_blocks, audited.fetched_bytes)}, "
-        f"gave up {amount(audited.given_up_blocks, audited.given_up_bytes)}, "
+        f"released {amount(audited.given_up_blocks, audited.given_up_bytes)}, "
         f"collected {amount(audited.collected_blocks, audited.collected_bytes)}; "
         f"{amount(audited.missing_blocks, audited.missing_bytes)} missing",
     ]
     if audited.held_up:
-        lines.append(f"collection is held up: {audited.held_up}")
+        lines.append(f"garbage collection is blocked: {audited.held_up}")
     return "\n".join(lines)
 
 
@@ -97,11 +97,11 @@ def gc(call: Call) -> int:
         plain(collected),
         f"{'would collect' if dry_run else 'collected'} "
         f"{amount(collected.collected_blocks, collected.collected_bytes)}; "
-        f"{amount(collected.waiting_blocks, collected.waiting_bytes)} unwanted and "
-        f"waiting{'' if collected.held_up else ' for the end of their grace'}",
+        f"{amount(collected.waiting_blocks, collected.waiting_bytes)} unreferenced and "
+        f"waiting{'' if collected.held_up else ' for gc_grace to pass'}",
     )
     if collected.held_up:
-        call.output.finding(f"collection is held up: {collected.held_up}")
+        call.output.finding(f"garbage collection is blocked: {collected.held_up}")
     return 1 if collected.held_up and not dry_run else 0
 
 
@@ -110,9 +110,9 @@ def raise_copies(call: Call) -> int:
     ref = call.ref if call.options["REF"] else None
     with call.output.steps(audit_steps()) as progress:
         raised = call.client.raise_copies(ref, replicas=call.count("--replicas"), progress=progress)
-    copies = f"{raised.replicas} {'copy' if raised.replicas == 1 else 'copies'}"
+    copies = f"{raised.replicas} {'replica' if raised.replicas == 1 else 'replicas'}"
     done = f"{counted(raised.pins, 'pin')} raised to {copies}; {HOW_FAR}"
-    call.output.result(plain(raised), done if raised.pins else f"nothing wants fewer than {copies}")
+    call.output.result(plain(raised), done if raised.pins else f"no pin is set to fewer than {copies}")
     return 0
 
 
@@ -147,10 +147,10 @@ def drain(call: Call) -> int:
     left = amount(drained.left_blocks, drained.left_bytes)
     is_over = drained.is_draining and drained.is_drained
     if is_over:
-        text = "drained: the others have all that was here; this node can be stopped"
+        text = "drained: all data is on the other nodes; this node can be stopped"
     elif drained.is_draining:
         waits_for = f", waiting for {drained.waits_for}" if drained.waits_for else ""
-        text = f"draining: {left} left{waits_for}; p2pfs-cli drain --wait waits, p2pfs-cli drain --cancel takes it back"
+        text = f"draining: {left} left{waits_for}; p2pfs-cli drain --wait waits, p2pfs-cli drain --cancel cancels"
     else:
         text = "not draining: this node keeps its shards"
     call.output.result(plain(drained), text)

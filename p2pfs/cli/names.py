@@ -46,8 +46,8 @@ def df(call: Call) -> int:
     call.output.table(("NODE", "STATE", "USED", "FREE", "OF REMOVED FILES"), (
         ({}, (one.name, one.state, size(one.used), size(one.free), size(one.held))) for one in room.members
     ))
-    copies = "1 copy" if room.copies == 1 else f"{room.copies} copies"
-    text = f"{size(room.used)} used, {size(room.free)} free: room for {size(room.fits)} more, in {copies}"
+    copies = "1 replica" if room.copies == 1 else f"{room.copies} replicas"
+    text = f"{size(room.used)} used, {size(room.free)} free: enough for {size(room.fits)} more with {copies}"
     if room.shortage:
         text += f"\n{room.shortage}"
     if room.until is not None:
@@ -72,8 +72,8 @@ def explain(call: Call) -> int:
     away = f"; did not answer: {', '.join(end.unreachable)}" if end.unreachable else ""
     call.output.result(
         plain(end),
-        f"{end.blocks} blocks, {sized(end.bytes)}: {end.wanted} copies wanted, {end.fewest} of the rarest block; "
-        f"{end.below_wanted} blocks below that, {end.lost} lost; {end.asked} members asked{away}\n{end.advice}",
+        f"{end.blocks} blocks, {sized(end.bytes)}: {end.wanted} replicas wanted, each block has at least {end.fewest}; "
+        f"{end.below_wanted} blocks under-replicated, {end.lost} lost; {end.asked} members asked{away}\n{end.advice}",
     )
     return 1 if end.below_wanted or end.lost else 0
 
@@ -102,13 +102,13 @@ def remove(call: Call) -> int:
 def _what_went(removed: list[Removed], is_dry: bool, pattern: str | None) -> str:
     """Summarize a removal. `pattern` restores all the names at once, or is None if no pattern does."""
     if not removed:
-        return "nothing is to be removed"
+        return "nothing to remove"
     names = {row.name for row in removed}
     ref = (removed[0].name or str(removed[0].cid)) if len(names) == 1 else pattern or "NAME"
     what = counted(len(removed), "version") + (f" of {counted(len(names), 'name')}" if len(names) > 1 else "")
     until = removed[0].until
     if is_dry or until is None:
-        return f"{what} would go" if is_dry else f"{what} removed"
+        return f"{what} would be removed" if is_dry else f"{what} removed"
     them = "it" if len(removed) == 1 else "them"
     order = ", the newest of each name" if pattern and len(names) > 1 else ", the newest first"
     order = "" if len(removed) == len(names) else order
@@ -123,7 +123,7 @@ def restore(call: Call) -> int:
         restored = call.client.restore(ref, dry_run=is_dry, patterns=True)
         call.output.rows((plain(row), f"{row.cid}  {row.name}") for row in restored)
         if is_dry:
-            call.output.remark(f"{counted(len(restored), 'version')} would come back")
+            call.output.remark(f"{counted(len(restored), 'version')} would be restored")
 
     return each(call, one)
 

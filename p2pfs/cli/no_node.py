@@ -21,9 +21,9 @@ UNIT_FILES = tuple(f"{folder}/{UNIT}.service" for folder in ("/etc/systemd/syste
 JOURNAL_S = 5.0
 LAST_LINES = 5
 STATES = {
-    "T": "it was stopped (SIGSTOP, or a debugger): `kill -CONT {pid}` lets it go on",
-    "D": "it waits for a disk that does not answer: look at `dmesg`",
-    "Z": "it has ended, and its parent did not notice: restart the service",
+    "T": "it was stopped (SIGSTOP, or a debugger): `kill -CONT {pid}` resumes it",
+    "D": "it is blocked on disk I/O: check `dmesg`",
+    "Z": "it has exited and is a zombie process: restart the service",
 }
 """Advice for each process state letter of proc(5)."""
 
@@ -32,8 +32,8 @@ def why_no_node(address: str, error: errors.P2pfsError) -> list[Finding]:
     """Return at least one finding that explains why the node does not respond."""
     if not is_socket_path(address):
         host = address.rpartition(":")[0]
-        return [Finding("", str(error), f"run `p2pfs-cli doctor` on {host}; if a node answers there, look for a "
-                        "firewall between, and at --tls-dir")]
+        return [Finding("", str(error), f"run `p2pfs-cli doctor` on {host}; if a node answers there, check the "
+                        "firewall and --tls-dir")]
     found = _at_socket(address, error)
     return [found, *_elsewhere(address)]
 
@@ -42,17 +42,17 @@ def _at_socket(path: str, error: errors.P2pfsError) -> Finding:
     try:
         is_socket = stat.S_ISSOCK(os.stat(path).st_mode)
     except PermissionError:
-        return Finding("", f"this user may not look at {path}", _let_in(os.path.dirname(path)))
+        return Finding("", f"this user may not access {path}", _let_in(os.path.dirname(path)))
     except OSError:
         return Finding("", f"no node runs here with the control socket {path}", _how_to_start(os.path.dirname(path)))
     if not is_socket:
-        return Finding("", f"{path} is no control socket", "name the one of the node with --node or P2PFS_NODE")
+        return Finding("", f"{path} is not a control socket", "give the node's socket with --node or P2PFS_NODE")
     if not os.access(path, os.R_OK | os.W_OK):
         return Finding("", f"this user may not open {path}", _let_in(path))
     pid = _who_listens(path)
     if pid is None:
-        return Finding("", f"the node of {path} has died: its socket is there, and nobody listens", _last_words(path))
-    state = STATES.get(_state(pid), "it is overloaded or hangs: `kill -USR1 {pid}` has it log what it does")
+        return Finding("", f"the node of {path} has died: its socket exists, but nothing listens", _last_words(path))
+    state = STATES.get(_state(pid), "it is overloaded or hung: `kill -USR1 {pid}` logs what it is doing")
     return Finding("", f"a node runs here (pid {pid}), and does not answer: {error}", state.format(pid=pid))
 
 
@@ -64,11 +64,11 @@ def _let_in(path: str) -> str:
         found = os.stat(path)
         owner, group = pwd.getpwuid(found.st_uid).pw_name, grp.getgrgid(found.st_gid).gr_name
     except (OSError, KeyError):
-        return "ask as the node's user, or root"
+        return "run as the node's user, or root"
     me = pwd.getpwuid(os.getuid()).pw_name
     if found.st_mode & 0o060 and group != "root":
-        return f"as root: `usermod --append --groups {group} {me}`, then log in again; or ask as {owner}"
-    return f"it belongs to {owner}, for that user alone: ask as {owner}, or let a group in ([node] control_mode)"
+        return f"as root: `usermod --append --groups {group} {me}`, then log in again; or run as {owner}"
+    return f"it belongs to {owner}, and is private: run as {owner}, or allow a group ([node] control_mode)"
 
 
 def _how_to_start(data_dir: str) -> str:
@@ -76,7 +76,7 @@ def _how_to_start(data_dir: str) -> str:
         return f"`systemctl start {UNIT}`\n{_journal()}"
     if os.path.exists(os.path.join(data_dir, "identity.pem")):
         return f"its data is in {data_dir}: start it with `p2pfs-node -c FILE`; {_own_log()}"
-    return "start one with `p2pfs-node -c FILE`, or say where it is with --node or P2PFS_NODE"
+    return "start one with `p2pfs-node -c FILE`, or give its address with --node or P2PFS_NODE"
 
 
 def _last_words(path: str) -> str:
@@ -89,7 +89,7 @@ def _last_words(path: str) -> str:
 
 
 def _own_log() -> str:
-    return "what it said last went to its standard error, wherever who started it sent that"
+    return "its last messages went to its standard error, wherever that was redirected"
 
 
 def _journal() -> str:

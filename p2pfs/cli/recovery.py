@@ -27,7 +27,7 @@ def export_buckets(call: Call) -> int:
         text += f"; {counted(done.removed_exports, 'earlier export')} and {size(done.removed_bytes)} removed"
     call.output.result(plain(done), text)
     if done.missing:
-        call.output.finding(f"the backup lacks the content of {counted(done.missing, 'object')}")
+        call.output.finding(f"the backup is missing the content of {counted(done.missing, 'object')}")
     for warning in done.warnings:
         call.output.finding(warning)
     return int(bool(done.missing or done.warnings))
@@ -42,7 +42,7 @@ def import_buckets(call: Call) -> int:
         )
     _summarize(call, done)
     if done.ignored_lines:
-        call.output.finding(f"ignored {counted(done.ignored_lines, 'line')} behind the last checkpoint")
+        call.output.finding(f"ignored {counted(done.ignored_lines, 'line')} after the last checkpoint")
     if failed := done.skipped + done.missing:
         call.output.finding(f"{counted(failed, 'row')} could not be imported; fix the cause, and import again")
     return int(bool(failed))
@@ -104,6 +104,6 @@ def _summarize(call: Call, done: Merged) -> None:
     call.output.result(plain(done), ", ".join(counts) or "nothing to do")
     if done.displaced:
         call.output.finding(
-            f"what was replaced or removed is kept as {counted(done.displaced, 'conflict')}; when all is as it should "
-            f"be: p2pfs-cli ledger discard --history={done.displaced_history}"
+            f"what was replaced or removed is kept as {counted(done.displaced, 'conflict')}; after checking the "
+            f"result, run: p2pfs-cli ledger discard --history={done.displaced_history}"
         )

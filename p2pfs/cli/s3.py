@@ -21,7 +21,7 @@ def s3(call: Call) -> int:
         return _new_key(call)
     if call.options["rm"]:
         gone = call.client.remove_access_key(call.options["ACCESS_KEY"])
-        call.output.result(plain(gone), f"{gone.access_key} is removed: in a few seconds no node takes it any more")
+        call.output.result(plain(gone), f"{gone.access_key} is removed: all nodes will reject it within a few seconds")
         return 0
     call.output.table(("ACCESS KEY", "ROLE", "BUCKET", "MADE"), (
         (plain(key), (key.access_key, key.role, key.bucket or "all", time.strftime("%F", time.gmtime(key.created))))
@@ -46,7 +46,7 @@ def _new_key(call: Call) -> int:
     call.output.result(plain(made), f"AWS_ACCESS_KEY_ID={made.access_key}\nAWS_SECRET_ACCESS_KEY={made.secret_key}")
     call.output.remark(
         f"role {made.role}, {f'bucket {made.bucket}' if made.bucket else 'all buckets'}; the secret is shown once; "
-        f"p2pfs-cli s3 key rm {made.access_key} takes it back"
+        f"p2pfs-cli s3 key rm {made.access_key} revokes it"
     )
     return 0
 

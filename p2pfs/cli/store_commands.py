@@ -25,7 +25,7 @@ def store(call: Call) -> int:
     """Store each PATH separately, continuing with the others if one fails."""
     name, paths = call.options["--name"], call.options["PATH"]
     if name is not None and len(paths) > 1:
-        raise errors.UsageError("--name is one pin's name, but several PATHs are given")
+        raise errors.UsageError("--name cannot be used with several PATHs")
     replicas = call.count("--replicas")
     preserve = True if call.options["--preserve"] else False if call.options["--no-preserve"] else None
     tell_namesakes(call, paths)
@@ -41,7 +41,7 @@ def store(call: Call) -> int:
                 expires_s=call.duration("--expires"), sha256=not call.options["--no-sha256"], **left_out(call),
             )
         call.output.result({**plain(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
-        where = f"{stored.replicas} copies on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"
+        where = f"{stored.replicas} replicas on {', '.join(stored.nodes)}" if stored.nodes else "nothing was stored"
         new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
         call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {where}")
         is_whole &= tell_missed(call, path, stored.left_out)
@@ -50,7 +50,7 @@ def store(call: Call) -> int:
     code = for_each(call, paths, one)
     if lost:
         what = " or ".join(sorted(lost))
-        how = "it is kept only inside of a directory" if preserve else "--preserve keeps it"
+        how = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
         call.output.remark(f"some files are {what}, which they will not be when you get them back; {how}")
     return code or (0 if is_whole else LEFT_OUT_EXIT)
 
@@ -62,7 +62,7 @@ def resumable(call: Call, path: str) -> Iterator[None]:
         yield
     except KeyboardInterrupt as error:
         if path != STDIN and not call.encrypt:
-            error.add_note(f"{path}: the same store goes on from there")
+            error.add_note(f"{path}: run the same command again to resume")
         raise
 
 
@@ -76,10 +76,10 @@ def tell_namesakes(call: Call, paths: list[str]) -> None:
             by_name.setdefault(os.fsdecode(own_name(os.fsencode(path))), {})[os.path.realpath(path)] = path
     for name, alike in by_name.items():
         if len(alike) > 1:
-            says = f"{' and '.join(alike.values())} get one name, {name}"
+            says = f"{' and '.join(alike.values())} get the same name, {name}"
             if call.options["--keep"] is not None:
                 raise errors.UsageError(f"{says}, and --keep would remove one for the other; store each with a --name")
-            call.output.finding(f"{says}: it stands for the last of them; to keep them apart, store each with a --name")
+            call.output.finding(f"{says}: it refers to the last of them; to keep them apart, store each with a --name")
 
 
 def tell_missed(call: Call, path: str, left_out: list[LeftOut]) -> bool:
@@ -88,7 +88,7 @@ def tell_missed(call: Call, path: str, left_out: list[LeftOut]) -> bool:
     for one in wanted[:NAMED]:
         call.output.finding(one.reason)
     if len(wanted) > NAMED:
-        call.output.finding(f"{path}: {counted(len(wanted) - NAMED, 'more like this')}; --json names all")
+        call.output.finding(f"{path}: {counted(len(wanted) - NAMED, 'more like this')}; --json lists all")
     if special := len(left_out) - len(wanted):
         call.output.remark(f"{path}: left out {counted(special, 'socket, FIFO or device')}")
     if wanted:

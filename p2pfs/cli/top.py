@@ -59,8 +59,8 @@ def _view() -> type[View]:
         from p2pfs.cli.top_view import View
     except ImportError as error:
         raise errors.UsageError(
-            f"top draws with the package rich, which is not installed here ({error}): `pip install rich`; "
-            "p2pfs-cli status says the same once"
+            f"top needs the package rich, which is not installed ({error}): `pip install rich`; "
+            "p2pfs-cli status shows the same information once"
         ) from None
     return View
 

@@ -57,7 +57,7 @@ class View:
         lines += [Text(), _nodes(peers, most, console.width), Text(), *_work(watched, status), Text()]
         lines += _traffic(watched.rates, console.width)
         if console.is_terminal:
-            lines.append(_line("q: end", "dim"))
+            lines.append(_line("q: quit", "dim"))
         return Group(*lines)
 
 
@@ -69,10 +69,10 @@ def _verdict(watched: NodeHistory, status: Status, peers: Sequence[Peer]) -> Ite
     assert watched.last is not None
     ago_s = time.monotonic() - watched.last.at
     if watched.error:
-        yield _line(f"{status.node} does not answer, what follows is {lasted(ago_s)} old: {watched.error}", "bold red")
+        yield _line(f"{status.node} does not answer; this view is {lasted(ago_s)} old: {watched.error}", "bold red")
     away = sum(peer.state not in ("alive", "draining") for peer in peers)
     first = _line(status.verdict, STYLES.get(status.verdict, ""))
-    first.append(f"  {counted(len(peers), 'node')}{f', {away} of them not well' if away else ''}", "default")
+    first.append(f"  {counted(len(peers), 'node')}{f', {away} of them unhealthy' if away else ''}", "default")
     seen = time.strftime("%H:%M:%S", time.localtime(time.time() - ago_s))
     first.append(f"; as {printable(status.node)} sees it, {seen}", "dim")
     yield first
@@ -116,7 +116,7 @@ def _room(peer: Peer) -> Text:
 def _work(watched: NodeHistory, status: Status) -> Iterator[Text]:
     rates = watched.rates[-1] if watched.rates else None
     if status.left_bytes:
-        to_go = "nobody can know how long" if status.time_to_go_s is None else f"{lasted(status.time_to_go_s)} to go"
+        to_go = "time remaining unknown" if status.time_to_go_s is None else f"{lasted(status.time_to_go_s)} to go"
         here = f"; {size(int(rates.repaired))}/s here" if rates else ""
         yield _line(f"repair  {size(status.left_bytes)} to copy or move, {to_go}{here}")
     elif status.shortage:
@@ -133,9 +133,9 @@ def _work(watched: NodeHistory, status: Status) -> Iterator[Text]:
         to_go = f", {lasted((scrub.total - scrub.done) / pace)} to go" if pace else ""
         yield _line(f"scrub   {100 * scrub.done // scrub.total} % of this node's blocks{to_go}")
     elif scrub.oldest_s is None:
-        yield _line("scrub   not every block was verified yet")
+        yield _line("scrub   not every block has been verified yet")
     else:
-        yield _line(f"scrub   every block verified within {lasted(scrub.oldest_s)} (wanted: {lasted(scrub.period_s)})")
+        yield _line(f"scrub   every block verified within {lasted(scrub.oldest_s)} (target: {lasted(scrub.period_s)})")
 
 
 def _traffic(rates: Sequence[Rates], width: int) -> Iterator[Text]:
@@ -150,7 +150,7 @@ def _traffic(rates: Sequence[Rates], width: int) -> Iterator[Text]:
         values = [figure(it) for it in rates]
         line = _line(f"{title:<9}{worded(values[-1] if values else 0.0):>12}  ")
         line.append(bars(values, max(0, min(60, width - 40))), "blue")
-        yield line.append(f"  most {worded(max(values, default=0.0))}", "dim")
+        yield line.append(f"  max {worded(max(values, default=0.0))}", "dim")
 
 
 def bars(values: Sequence[float], width: int) -> str:

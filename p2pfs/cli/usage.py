@@ -5,11 +5,11 @@ from __future__ import annotations
 USAGE = """\
 p2pfs-cli: store files in a p2pfs cluster by their content, and get them back verified.
 
-  p2pfs-cli store movie.mkv     keep a file or directory; prints CID  PATH
-  p2pfs-cli ls                  what is stored
-  p2pfs-cli get movie.mkv       get it back, from any node
-  p2pfs-cli status              is anything lost, or at risk
-  p2pfs-cli help VERB           one verb, with its options and examples
+  p2pfs-cli store movie.mkv     store a file or directory; prints CID  PATH
+  p2pfs-cli ls                  list what is stored
+  p2pfs-cli get movie.mkv       download it from any node
+  p2pfs-cli status              show whether data is lost or at risk
+  p2pfs-cli help VERB           show a verb's options and examples
 
 Usage:
   p2pfs-cli [options] store [--encrypt | --passphrase | --convergent | --plain] [--name=NAME]
@@ -62,160 +62,159 @@ Usage:
   p2pfs-cli --version
 
 Verbs for content:
-  store     keep files or directories, `-` for standard input; prints `CID  PATH`, and with --encrypt
-            `LINK  PATH`: a REF that has the key in it, so keep it to yourself. What cannot be read,
-            sockets and the like are left out and named; a .p2pfsignore says what else is
-  get       fetch a whole file or directory, verified; it appears complete or not at all. A directory
-            that is there becomes equal to REF with --update, and only what differs is fetched
+  store     store files or directories (`-` for standard input) and print `CID  PATH`. With --encrypt it
+            prints `LINK  PATH`; the link contains the key, so keep it secret. Unreadable files, sockets
+            and the like are skipped and reported; a .p2pfsignore file excludes more
+  get       download and verify a file or directory; it appears complete or not at all. With --update,
+            synchronize an existing directory with REF and download only the differences
   cat       write a file, or a range of it, to standard output
-  ls        what is stored, each name once, or the entries of a directory or bucket; `ls 'photo*'`:
-            names like that; `ls s3://`: the buckets. Into a pipe it prints `CID  SIZE  NAME` of each pin,
+  ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
+            and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each pin, or
             with --removed `CID  SIZE  UNTIL  NAME`
-  stat      size, kind, dates, number of blocks and pins of a REF
-  df        how much room the cluster has, and how much removed files still hold, until when
-  explain   where each block of a REF should be and is, and what would fix what is missing
-  rm        remove a name with all its versions, one version by its CID, or an object; until the
-            blocks are collected, a day later or as gc_grace says, restore brings pins back
-  restore   undo rm: of a name its newest version, of a CID that one; `restore 'photo*'`: all names
-            like that which are gone, as ls --removed lists them
-  id        the CID of a file or directory, without storing it and without a node
-  import    take in a CAR file (`-` for standard input) and pin its roots
+  stat      show the size, kind, dates, number of blocks and pins of a REF
+  df        show the cluster's free space, and how much removed files still occupy and until when
+  explain   show where each block of a REF is and should be, and how to repair missing replicas
+  rm        remove a name with all its versions, one version by its CID, or an object; restore brings
+            pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
+  restore   undo rm: restore the newest version of a name, or the version with a given CID;
+            `restore 'photo*'` restores all matching names that ls --removed lists
+  id        print the CID of a file or directory without storing it; needs no node
+  import    import a CAR file (`-` for standard input) and pin its roots
   export    write a REF as a CAR file
-  snapshot  pin all that is in a bucket now as a directory, called BUCKET@DATE; nothing is copied
+  snapshot  pin the current contents of a bucket as a directory named BUCKET@DATE; no data is copied
 
-Verbs for the cluster; what they begin is the node's work, it goes on when you do not wait:
-  peers     every member of the cluster
-  status    is anything lost, at risk or short of copies, how much, until when; what the node is
-            doing about it; exit code 0 only when healthy
-  top       watch it: verdict, nodes, repair and scrub, what users move and how long they wait; q ends
-            it. Where that is no terminal: one picture
-  doctor    what is wrong with the nodes: clocks, disks, limits, who reaches whom, versions, settings
-            that differ; what to do about each. Exit code 0 only when nothing is. Where no node
-            answers it says why
-  audit     compare what is pinned with this node's disk now: fetch what is missing, hand on what
-            belongs to others; nodes do so by themselves after each change and once an hour
-  scrub     re-read and verify every block of this node now; a bad one is fetched again
-  gc        drop what no pin wants any more from this node now, instead of within the hour
-  raise     have a REF, or all that is stored, keep as many copies as the cluster's setting says now,
-            or N; what keeps more already goes on to; the nodes make the copies
-  can-stop  may this node be switched off now? Exit code 0: all that is stored can still be read
-  drain     give all that is on this node to the others; with --wait, stop the node after exit 0
-  forget    strike a dead member that will not come back, by its name or id; with --revoke, refuse a
-            stolen member, or a client or token by the id that was printed, from now on
-  grant     make a folder for --tls-dir, with which NAME may use the cluster from a machine without
-            a node; prints the id with which to take that back
-  invite    print a token that lets a new machine join: p2pfs-node join TOKEN there does the rest;
-            who has it meanwhile can join as well
-  token     print a token for HTTP: curl -H "Authorization: Bearer TOKEN" (docs/API.md); it works at
-            every node of the cluster, and forget --revoke takes it back by its id
-  web       print a link that opens the dashboard and logs your browser in; it has a token in it
-  s3 key    make, list and remove access keys for S3 clients (docs/S3.md); every node takes them
-  s3 quota  how much a bucket may hold; SIZE sets it, `none` takes it away
-  s3 export  back up all buckets, with settings, access keys and versions, as of one moment, into the
-            folder BACKUP; only content that the folder lacks is copied
-  s3 import  merge BACKUP, a folder or a ledger.jsonl, into this cluster; nothing is deleted, and newer
+Verbs for the cluster (work that they start continues on the node if you do not wait):
+  peers     list the members of the cluster
+  status    show how much data is lost, at risk or under-replicated, and the progress of repair;
+            exits with 0 only if the cluster is healthy
+  top       show health, nodes, repair, scrub, throughput and latency live; q quits. Without a
+            terminal, print one frame
+  doctor    check the nodes' clocks, disks, limits, connectivity, versions and settings, and suggest
+            fixes; exits with 0 only if it finds no problem. If no node responds, it explains why
+  audit     compare this node's disk with the pins now: fetch missing blocks and move those that
+            belong elsewhere; nodes do this automatically after each change and once an hour
+  scrub     re-read and verify every block of this node now; corrupt blocks are fetched again
+  gc        run garbage collection on this node now instead of within the hour
+  raise     raise the replication factor of a REF, or of all pins, to the cluster's setting or to N;
+            it is never lowered, and the nodes create the replicas in the background
+  can-stop  check whether this node can be stopped now; exits with 0 if all data stays readable
+  drain     move this node's data to the other nodes; with --wait, exit code 0 means it can be stopped
+  forget    remove a dead member that will not return, by name or id; with --revoke, permanently
+            reject a stolen member, or a client or token by the id printed when it was issued
+  grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
+            a node; prints the id needed to revoke it
+  invite    print a token that lets a new machine join with p2pfs-node join TOKEN; anyone who has
+            the token can join while it is valid
+  token     print a token for the HTTP API: curl -H "Authorization: Bearer TOKEN"; it is valid on
+            every node of the cluster, and forget --revoke revokes it by its id
+  web       print a link that opens the dashboard and logs your browser in; the link contains a token
+  s3 key    create, list and remove access keys for S3 clients; they are valid on every node
+  s3 quota  show a bucket's quota; SIZE sets it and `none` removes it
+  s3 export  write a point-in-time backup of all buckets, with settings, access keys and versions, to
+            the directory BACKUP; only content that is not there yet is copied
+  s3 import  merge BACKUP, a directory or a ledger.jsonl, into this cluster; nothing is deleted, and newer
             objects stay. SCOPE limits it to s3://BUCKET or s3://BUCKET/PREFIX
-  ledger conflicts  list acknowledged changes of buckets that only a discarded history had, as after
-            nodes were restored from old copies; SCOPE is s3://BUCKET or s3://BUCKET/PREFIX
-  ledger restore  apply them; what they replace becomes an earlier version, or a conflict in turn
-  ledger discard  give them up for good
-  ledger transfer-leader  make NODE, or any other voter, the leader that orders changes of buckets
-  ledger accept-loss  give up metadata that is lost, after importing what you have: buckets open again,
-            and blocks that no object refers to are collected
+  ledger conflicts  list acknowledged bucket changes that exist only in a discarded history, as after
+            nodes were restored from old backups; SCOPE is s3://BUCKET or s3://BUCKET/PREFIX
+  ledger restore  apply those changes; what they replace becomes an earlier version or a new conflict
+  ledger discard  discard those changes permanently
+  ledger transfer-leader  make NODE, or any other voter, the Raft leader for bucket changes
+  ledger accept-loss  accept the loss of metadata, after importing any backups: buckets become available
+            again, and blocks that no object refers to are garbage-collected
 
 Verbs for your shell:
-  completion  print what completes verbs, options and names for bash, zsh or fish:
+  completion  print the script that completes verbs, options and names in bash, zsh or fish:
               eval "$(p2pfs-cli completion bash)" in ~/.bashrc
-  help      this text, or what a verb does, with examples; VERB --help says the same
+  help      show this text, or the help and examples for one verb (same as VERB --help)
 
 Options of all verbs:
-  --node=ADDR        the node: path of a control socket, or HOST:PORT with --tls-dir; without it
-                     $P2PFS_NODE, else control.sock in the default data directory
-  --tls-dir=DIR      folder with the client's cert.pem, key.pem and ca.pem, for HOST:PORT; without it
-                     $P2PFS_TLS_DIR
-  --cluster=NAME     node and folder as the section [cluster NAME] of client.ini says, or
+  --node=ADDR        path of the node's control socket, or HOST:PORT with --tls-dir; defaults to
+                     $P2PFS_NODE, then to control.sock in the default data directory
+  --tls-dir=DIR      directory with the client's cert.pem, key.pem and ca.pem, for HOST:PORT;
+                     defaults to $P2PFS_TLS_DIR
+  --cluster=NAME     take the node and TLS directory from [cluster NAME] in client.ini; defaults to
                      $P2PFS_CLUSTER
-  --json             one JSON object per line on standard output; an error is one, too, after its
-                     text on standard error
-  -q --quiet         no progress and no remarks; results and errors only
-  --timeout=TIME     deadline of the whole command, 30s or 10m; without it a command may take
-                     as long as it advances, and ends after 60 s of silence
-  --key-file=FILE    32 secret bytes (or 64 hex digits) in a file that is yours alone, made by
-                     (umask 077; openssl rand -hex 32 > FILE): for links that say #f=
-  --passphrase-file=FILE  a file with the passphrase for links that say #p=, and to store so;
-                     without it $P2PFS_PASSPHRASE, else it is asked for on the terminal
-  -h --help          this text; after a verb, what that one does
-  --version          the version
+  --json             print one JSON object per line on standard output; an error is printed as an
+                     object too, after its text on standard error
+  -q --quiet         print only results and errors, without progress or remarks
+  --timeout=TIME     deadline for the whole command, such as 30s or 10m; by default a command runs
+                     while it makes progress, and fails after 60 s without a response
+  --key-file=FILE    key for links with #f=: 32 secret bytes (or 64 hex digits) in a file that only
+                     you can read; create one with (umask 077; openssl rand -hex 32 > FILE)
+  --passphrase-file=FILE  file with the passphrase, for storing and for links with #p=; defaults to
+                     $P2PFS_PASSPHRASE, then to a prompt on the terminal
+  -h --help          show this text, or after a verb the help for that verb
+  --version          print the version
 
 Options of some verbs:
-  --name=NAME        the pin's name; without it the file's own. With several PATHs: not allowed.
-                     s3://BUCKET/KEY: no pin, but an object of that bucket
-  --replicas=N       copies to keep, instead of the cluster's setting
-  --chunker=C        fixed-1MiB, fixed-256KiB, fastcdc-1MiB or fastcdc-256KiB: how a file is cut into blocks
-  --hash=H           sha2-256 or blake3: what blocks are named by
-  --encrypt          encrypt before anything reaches a node; the key is in the link, or outside
-                     of it with --key-file. Names and structure are encrypted, too; nodes see
-                     sizes and the number of files, and the pin has no name without --name
-  --passphrase       encrypt, with a key from a passphrase, outside of the link
-  --convergent       encrypt, each file with a key from its content and the --key-file: equal files
-                     are stored once, so nodes see which are equal, and whoever has the key file
-                     can find out whether you store a file that he knows
-  --plain            do not encrypt, whatever client.ini says
-  --dry-run          say what would be stored, fetched, removed, restored or collected, and change nothing
-  --exclude=PATTERN  leave out what .gitignore would with this line; may be given several times
-  --exclude-from=FILE  as many patterns as the file has lines
-  --one-file-system  leave out what is mounted below PATH
-  --no-sha256        do without the name sha256:HEX, for which the holes of a sparse file are hashed, too;
-                     CID and checks stay the same
-  --strict           store nothing when anything has to be left out
-  --preserve         keep modes and times; CIDs are others then
-  --no-preserve      do not, whatever client.ini says
-  --keep=N           remove all but the N newest versions of the name, once this one is stored;
-                     of s3 export: all but the N newest exports, and the blocks that only they need
-  --metadata-only    export no content: an import then needs the blocks to be in the cluster
-  --verify           hash the blocks that the backup has already, and replace damaged ones
-  --history=ID       only the conflicts of this history: the first column of ledger conflicts
-  --update           make a directory that is there equal to REF; what is only there stays
-  --delete           with --update: what is only there goes
-  --versions         each version of a name, with its date; removed ones that can be restored, too
-  --removed          names that are gone, what was removed last first, and until when restore can bring
-                     each back; with PATTERNs those like that
-  --sort=COLUMN      name, size or date; without it the newest come first
-  --reverse          the other way round
-  --keep-last=N      leave the N newest versions
-  --older-than=TIME  only versions that were stored longer ago, 30d
-  --wait             wait for the end, show progress, tell what was done; Ctrl-C ends the waiting only
-  --cancel           stop draining, and take the shards back
-  --once             the token lets one machine in, and no second one
-  -o PATH --output=PATH  where to put it; `-` is standard output, an existing folder: into it, a pipe: written to
-  --force            overwrite an existing file; of s3 import and ledger restore: replace newer objects and
-                     other settings, too, which become conflicts; never what is locked
-  --revoke           no node serves it any more; who knows the secret can come back with another
-                     identity, so replace the secret, too
-  --role=ROLE        read: see what is stored, and how the cluster is; store: add to it, too;
-                     admin: everything, removing among it. Without it an access key is for store
-  --bucket=BUCKET    the access key is for this bucket only
-  --expires=TIME     how long it is good, 10m or 90d; without it 365d (grant), 1h (invite),
-                     30d (token), 1d (web); what is stored is kept for good
-  --offset=SIZE      first byte, 1048576 or 1MiB; without it 0
-  --length=SIZE      how many bytes; without it to the end
+  --name=NAME        the pin's name, by default the file's; not allowed with several PATHs.
+                     s3://BUCKET/KEY stores an object in that bucket instead of a pin
+  --replicas=N       number of replicas, instead of the cluster's setting
+  --chunker=C        how files are split: fixed-1MiB, fixed-256KiB, fastcdc-1MiB or fastcdc-256KiB
+  --hash=H           hash function for CIDs: sha2-256 or blake3
+  --encrypt          encrypt on the client; the key is in the link unless --key-file is given.
+                     Names and structure are encrypted too; nodes see sizes and the number of
+                     files. The pin has no name unless --name is given
+  --passphrase       encrypt with a key derived from a passphrase; the link does not contain it
+  --convergent       encrypt each file with a key derived from its content and the --key-file.
+                     Identical files are stored once, so nodes see which are identical, and anyone
+                     with the key file can test whether you store a known file
+  --plain            do not encrypt, regardless of client.ini
+  --dry-run          show what would be stored, fetched, removed, restored or collected; change nothing
+  --exclude=PATTERN  skip files that match this .gitignore pattern; may be repeated
+  --exclude-from=FILE  read exclude patterns from FILE, one per line
+  --one-file-system  skip file systems mounted below PATH
+  --no-sha256        do not compute the name sha256:HEX, which requires hashing the holes of a sparse
+                     file; the CID and verification are unaffected
+  --strict           store nothing if any file has to be skipped
+  --preserve         preserve modes and times; this changes the CIDs
+  --no-preserve      do not preserve modes and times, regardless of client.ini
+  --keep=N           after storing, remove all but the N newest versions of the name; for s3 export,
+                     remove all but the N newest exports, and the blocks that only they need
+  --metadata-only    export no content; an import then needs the blocks to be in the cluster
+  --verify           verify the blocks already in the backup, and replace corrupt ones
+  --history=ID       only the conflicts of this history (the first column of ledger conflicts)
+  --update           synchronize an existing directory with REF; files that are not in REF stay
+  --delete           with --update, delete files that are not in REF
+  --versions         list each version of a name with its date, including restorable removed ones
+  --removed          list removed names, most recent first, and until when each can be restored;
+                     PATTERNs filter the list
+  --sort=COLUMN      sort by name, size or date; by default the newest come first
+  --reverse          reverse the order
+  --keep-last=N      keep the N newest versions
+  --older-than=TIME  only versions older than TIME, such as 30d
+  --wait             wait for completion, showing progress and the result; Ctrl-C only stops waiting
+  --cancel           stop draining and take the shards back
+  --once             let only one machine join with the token
+  -o PATH --output=PATH  the destination: a path, an existing directory, a pipe, or `-` for standard output
+  --force            overwrite an existing file; for s3 import and ledger restore, also replace newer objects
+                     and differing settings, which become conflicts; locked objects are never replaced
+  --revoke           make every node reject it; anyone who knows the cluster secret can return with
+                     another identity, so replace the secret too
+  --role=ROLE        read: read data and cluster status; store: also add data, and remove S3 objects;
+                     admin: everything, including removing pins. Access keys default to store
+  --bucket=BUCKET    restrict the access key to this bucket
+  --expires=TIME     lifetime, such as 10m or 90d; defaults to 365d (grant), 1h (invite),
+                     30d (token), 1d (web); stored data does not expire by default
+  --offset=SIZE      first byte, such as 1048576 or 1MiB; defaults to 0
+  --length=SIZE      number of bytes; defaults to the rest of the file
 
 REF, the name of something stored:
   bafy...                   a CID                  bafy.../docs/a.txt   a path inside it
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
-  sha256:9f86d081...        the SHA-256 of a stored file; a line that sha256sum printed will do
-  BUCKET/KEY                an object that came by S3, if no pin is called so; s3://BUCKET/KEY: in any case
-  ipfs://bafy...            as other IPFS tools write it
-  p2pfs:bafy...#k=...       the link of something encrypted; p2pfs:bafy.../docs/a.txt#k=... inside
-  -                         read from standard input: arguments can be seen by other users
+  sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
+  BUCKET/KEY                an S3 object, unless a pin has that name; s3://BUCKET/KEY is always an object
+  ipfs://bafy...            a CID as an IPFS URL
+  p2pfs:bafy...#k=...       a link to encrypted data; p2pfs:bafy.../docs/a.txt#k=... is a path inside it
+  -                         read the REF from standard input, because other users can see arguments
 
-~/.config/p2pfs/client.ini (or in $XDG_CONFIG_HOME) may say for all that you do:
+~/.config/p2pfs/client.ini (or in $XDG_CONFIG_HOME) sets defaults for all commands:
   [client]
-  # as --node and --tls-dir
+  # same as --node and --tls-dir
   node = nas:4801
   tls_dir = ~/.config/p2pfs/tls
   [cluster work]
-  # the same two for --cluster=work
+  # the same settings for --cluster=work
   node = 10.0.0.1:4801
   tls_dir = ~/.config/p2pfs/work
   [store]
@@ -230,21 +229,21 @@ REF, the name of something stored:
 Exit codes:
   0  done                            6  no space
   1  a check found something wrong   7  cannot reach the node
-  2  usage                           8  too few nodes for the wanted durability
+  2  usage                           8  too few nodes for the required durability
   3  not found                       9  refused: an identity, a limit, an existing file
   4  deadline passed               10  stored, but something was left out
   5  data corrupt                 130  interrupted
 
 Examples:
-  p2pfs-cli store --name=photos ~/photos          keep a directory
-  tar c src | p2pfs-cli store --name=src.tar -    keep what a program writes
-  p2pfs-cli get photos /tmp/                      get it back as /tmp/photos
-  p2pfs-cli store --encrypt ~/diary               keep what no node can read; prints its link
+  p2pfs-cli store --name=photos ~/photos          store a directory
+  tar c src | p2pfs-cli store --name=src.tar -    store a program's output
+  p2pfs-cli get photos /tmp/                      download it as /tmp/photos
+  p2pfs-cli store --encrypt ~/diary               store it encrypted and print its link
   p2pfs-cli cat backup.img --offset=1GiB --length=4KiB | xxd
   p2pfs-cli --json ls | jq -r .cid                for scripts
-  p2pfs-cli invite --once | ssh host p2pfs-node join -     a new node on another machine
-  p2pfs-cli can-stop && systemctl restart p2pfs-node       restart one when the others can do without
-  p2pfs-cli drain --wait && systemctl stop p2pfs-node      take a node away
+  p2pfs-cli invite --once | ssh host p2pfs-node join -     add a node on another machine
+  p2pfs-cli can-stop && systemctl restart p2pfs-node       restart a node when that is safe
+  p2pfs-cli drain --wait && systemctl stop p2pfs-node      decommission a node
   p2pfs-cli grant --role=store -o alice alice     let alice store from her own machine
   P2PFS_NODE=nas:4801 p2pfs-cli --tls-dir=~/.config/p2pfs/tls peers
 """

@@ -12,7 +12,7 @@ OTHER_WORDS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
     "save": "store", "write": "store", "cp": "store or get", "copy": "store or get", "sync": "store or get --update",
     "rsync": "store or get --update", "mirror": "store or get --update", "mv": "store --name=NEW, then rm OLD",
-    "rename": "store --name=NEW, then rm OLD", "mount": "get, or `rclone mount` by S3 (docs/S3.md)",
+    "rename": "store --name=NEW, then rm OLD", "mount": "get, or `rclone mount` over S3 (p2pfs-cli help s3)",
     "fetch": "get", "download": "get", "pull": "get", "read": "cat", "show": "cat", "open": "cat",
     "list": "ls", "dir": "ls", "pins": "ls", "find": "ls 'NAME*'", "search": "ls 'NAME*'", "tree": "ls",
     "versions": "ls --versions", "history": "ls --versions", "log": "ls --versions", "snapshots": "ls --versions",
@@ -38,7 +38,7 @@ def explain(argv: list[str], verbs: list[str]) -> str:
     verb = next((word for word in words if word in verbs or word in OTHER_WORDS), None)
     if verb in verbs:
         if digest := next((word for word in words if re.fullmatch("[0-9a-fA-F]{64}", word)), None):
-            return f"a file is named by its SHA-256 in one word: {PROGRAM} {verb} sha256:{digest}"
+            return f"to name a file by its SHA-256, use one argument: {PROGRAM} {verb} sha256:{digest}"
         return f"usage: {synopsis(verb)}\n       see {PROGRAM} {verb} --help"
     if not words:
         return f"a verb is missing: {', '.join(verbs)}; see {PROGRAM} --help"
@@ -48,11 +48,11 @@ def explain(argv: list[str], verbs: list[str]) -> str:
 def no_verb(word: str, verbs: list[str]) -> str:
     """Return the error message for an unknown command, with a suggestion if there is one."""
     if meant := OTHER_WORDS.get(word):
-        return f"{word!r} is no verb, did you mean {meant}? See {PROGRAM} --help"
+        return f"{word!r} is not a verb, did you mean {meant}? See {PROGRAM} --help"
     from p2pfs.crypt import without_key
 
     meant = _nearest(difflib.get_close_matches(word, verbs, 1))
-    return f"{without_key(word)!r} is no verb{meant}; see {PROGRAM} --help"
+    return f"{without_key(word)!r} is not a verb{meant}; see {PROGRAM} --help"
 
 
 def synopsis(verb: str) -> str:
