@@ -139,7 +139,7 @@ class Batcher(Generic[Q, A]):
             self._settle(batch, answers)
 
     def _interrupted(self) -> errors.P2pfsError:
-        return errors.Interrupted(f"{self._name} was ended")
+        return errors.Interrupted(f"{self._name} was stopped")
 
     @staticmethod
     def _settle(batch: list[_Question[Q, A]], answers: Sequence[A | errors.P2pfsError]) -> None:

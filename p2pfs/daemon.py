@@ -51,27 +51,27 @@ Usage:
   p2pfs-node (-h | --help)
   p2pfs-node --version
 
-  init   make secret, identity and configuration of the first node of a cluster; prints what to do next
-  join   make a node of a cluster that exists: TOKEN is what `p2pfs-cli invite` printed on one of its nodes, or `-`
-         for standard input, where the list of processes (ps) does not show it; prints what to do next
-  s3     start the node in DIR, and make it first when there is none; prints endpoint, access key and secret for S3
-         clients (docs/S3.md). The environment may say which: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
-         MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, buckets to make, with a comma between two
-  install  put service, man pages and completion where the system looks for them; install --help tells more
+  init   create the secret, identity and configuration of a cluster's first node; prints what to do next
+  join   add a node to an existing cluster: TOKEN is what `p2pfs-cli invite` printed on one of its nodes, or `-`
+         for standard input, which keeps it out of the process list (ps); prints what to do next
+  s3     start the node in DIR, and create it first if there is none; prints endpoint, access key and secret for S3
+         clients (docs/S3.md). The environment can set them: P2PFS_S3_ACCESS_KEY, P2PFS_S3_SECRET_KEY (or MinIO's
+         MINIO_ROOT_USER, MINIO_ROOT_PASSWORD), and P2PFS_S3_BUCKETS, a comma-separated list of buckets to create
+  install  install the service, man pages and shell completion; see install --help
 
 Options:
   -c FILE --config=FILE    configuration file (INI); --print-config prints one that explains every option. init and
-                           join write it, and the secret beside it; without -c it is node.ini in the current folder
-  -o OPTION                section.key=value: override one option; may be repeated. init and join write it down
+                           join write it, and the secret beside it; without -c it is node.ini in the working directory
+  -o OPTION                section.key=value: override one option; may be repeated. init and join save it
   --listen=ADDR            HOST:PORT where other nodes reach this one, as -o node.listen=ADDR. Without it, init takes
                            127.0.0.1:4801, and join port 4801 of the address that this machine has towards the other
-  --data=DIR               folder of the node: its data, node.ini and secret
+  --data=DIR               directory of the node: its data, node.ini and secret
   --check-config           read and check the configuration, start nothing
   --print-config           print every option with its meaning and its value, as a file for -c
   --new-secret             print a new cluster secret
-  --user                   install for you alone, below your home; without it for all users, which takes root
-  --dry-run                say what install would do, and do nothing
-  --remove                 take away what install put there; configuration and data stay
+  --user                   install in your home directory; the default is system-wide, which needs root
+  --dry-run                show what install would do, and change nothing
+  --remove                 remove the installed files; configuration and data stay
   -h --help                this text; after a verb, what that one does
   --version                the version
 
@@ -89,13 +89,13 @@ node.data_dir), the file, the default. A secret in -o is visible to all users of
 cluster.secret_file.
 
 Signals:
-  SIGTERM, SIGINT   finish the requests in work, for 10 s at most, and stop; a second one: stop at once
+  SIGTERM, SIGINT   finish the requests in flight, for 10 s at most, and stop; a second one: stop at once
   SIGHUP            read the configuration again; what needs a restart is logged
   SIGUSR1           log what every greenlet is doing
 
-Exit codes: 0 stopped as asked, 1 failed, 2 usage or configuration, 6 no space, 7 no way to the node that invited, or
-the node's disk, address or name is not there, and may still come, 9 refused (data directory of another cluster or in
-use, a node that exists already, an invitation that is not good any more); messages and log lines go to standard error.
+Exit codes: 0 stopped as asked, 1 failed, 2 usage or configuration, 6 no space, 7 the inviting node is unreachable, or
+the node's disk, address or name is not available yet, 9 refused (data directory of another cluster or in
+use, a node that exists already, an invitation that is no longer valid); messages and log lines go to standard error.
 """
 
 
@@ -117,7 +117,7 @@ def main(argv: list[str] | None = None) -> int:
                 arguments = docopt.docopt(USAGE, argv, version=f"p2pfs-node {VERSION}")
         except docopt.DocoptExit as error:
             # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
-            raise errors.UsageError(f"no such use\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
+            raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
         except SystemExit:  # --help or --version
             _tell(shown.getvalue())
             return 0
@@ -209,7 +209,7 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
         try:
             key = s3.open_shop(node.config, wanted)
         except errors.P2pfsError as error:
-            log.error("no access key and bucket was looked after: %s", error)
+            log.error("cannot set up the S3 access key and buckets: %s", error)
             return
         door = node.services.s3_door
         if not door.url:
@@ -322,11 +322,11 @@ class Daemon:
     def _ask_to_stop(self) -> None:
         self._stops_asked += 1
         if self._stops_asked == 1:
-            log.info("stopping: %g s at most for the requests in work", GRACE_S)
-            self._notifier.stopping("finishing the requests in work")
+            log.info("stopping: waiting up to %g s for requests in flight", GRACE_S)
+            self._notifier.stopping("finishing the requests in flight")
             self._group.spawn("drain", self._drain)
         elif self._stops_asked == 2:
-            log.warning("asked twice: stopping at once")
+            log.warning("second signal: stopping at once")
             self._stop()
         else:
             # The data on disk is crash-safe, so there is no reason to wait for a hung shutdown.
@@ -356,7 +356,7 @@ class Daemon:
     def _give_up() -> None:
         """Exit if the shutdown hangs, because an unresponsive disk would block it forever."""
         green.sleep(STOP_S)
-        log.error("the stop takes over %g s: the process ends now; what was acknowledged is on disk", STOP_S)
+        log.error("shutdown took over %g s: exiting now; acknowledged writes are on disk", STOP_S)
         os._exit(1)
 
     def _reload(self) -> None:

@@ -221,7 +221,7 @@ class _Worker:
             log.warning("%s: %s", self.name, error)
         else:
             self.error = f"{type(error).__name__}: {error}"
-            log.error("%s failed, goes on", self.name, exc_info=error)
+            log.error("%s failed; continuing", self.name, exc_info=error)
 
 
 _workers: set[_Worker] = set()
@@ -349,7 +349,7 @@ def race(
     """
     results: gevent.queue.Queue[tuple[bool, Any]] = gevent.queue.Queue()  # at most one entry per runner
     running: list[Greenlet] = []
-    failed: BaseException = errors.NotFound(f"{name}: nobody to ask")
+    failed: BaseException = errors.NotFound(f"{name}: no node to ask")
     unfinished = 0
     end = time.monotonic() + total_s
 

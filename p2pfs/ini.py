@@ -21,14 +21,14 @@ Known = Mapping[str, Collection[str]]
 _SETTING = re.compile(r"([^=:]*)[=:](.*)")
 QUOTES = ('""', "''", "“”", "„“", "\u2018\u2019", "«»")
 _COMMENT = re.compile(r"\s[#;]")
-_ALONE = "a comment stands on a line of its own; behind a value it is part of the value"
+_ALONE = "a comment needs a line of its own; after a value it is part of the value"
 _SLIPS = (
     (_COMMENT, _ALONE),
     # A placeholder that a shell, systemd, configparser, a template or the reader of a manual should have replaced.
     (re.compile(r"(?:^|/)(\$\w{1,24}|\$?\{[^/]{1,24}\}|%\w|%\(\w{1,24}\)s|<[^/]{1,24}>)(?=/|$)"),
-     "{} is not replaced here; write ~ for the home, or the path from / on"),
-    (re.compile(r"^\w{1,8}:(?=[/\\])"), "{} begins no path here; write it from / on"),  # file:///srv, C:\data
-    (re.compile(r"[,;]+$"), "{} at its end is part of no path"),  # left behind by spreadsheets
+     "{} is not expanded here; use ~ for the home directory, or an absolute path"),
+    (re.compile(r"^\w{1,8}:(?=[/\\])"), "{} is not a valid path prefix; use an absolute path"),  # file:///srv, C:\data
+    (re.compile(r"[,;]+$"), "{} is not allowed at the end of a path"),  # left behind by spreadsheets
 )
 """Patterns of mistakes in a path, with their messages. Only the match is quoted, because the rest may be a secret."""
 
@@ -53,7 +53,7 @@ def decode(data: bytes, what: str, path: str) -> str:
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
         raise errors.ConfigError(
-            f"the {what} {path} is no UTF-8 text (byte {error.start}, in line {line}); save it as UTF-8"
+            f"the {what} {path} is not UTF-8 text (byte {error.start}, in line {line}); save it as UTF-8"
         ) from None
     if "\0" in text:  # UTF-16 without a byte-order mark, or damage from a power loss
         raise errors.ConfigError(f"the {what} {path} has zero bytes in it; save it as UTF-8")
@@ -91,7 +91,7 @@ def parse(text: str, path: str, known: Known) -> dict[str, Setting]:
 def _section(section: str, sections: set[str], place: str, known: Known) -> str:
     section = " ".join(section.split())
     if section in sections:
-        raise errors.ConfigError(f"{place}: [{section}] is there twice")
+        raise errors.ConfigError(f"{place}: [{section}] appears twice")
     if _kind(section, known) not in known:
         raise errors.ConfigError(f"{place}: there is no section [{section[:40]}]{nearest(section, known)}")
     sections.add(section)
@@ -107,14 +107,14 @@ def _kind(section: str, known: Known) -> str:
 
 def _name(section: str, key: str, given: Collection[str], place: str, known: Known) -> str:
     if not section:
-        raise errors.ConfigError(f"{place}: this stands before the first [section]")
+        raise errors.ConfigError(f"{place}: this line comes before the first [section]")
     if not key:
         # Do not quote the line, which may be a secret.
         raise errors.ConfigError(f"{place}: neither a [section] nor key = value")
     check_key(section, key, place, known)
     name = f"{section}.{key}"
     if name in given:
-        raise errors.ConfigError(f"{place}: {key} is there twice in [{section}]")
+        raise errors.ConfigError(f"{place}: {key} appears twice in [{section}]")
     return name
 
 
@@ -160,9 +160,9 @@ def read_path(text: str) -> str:
     path = os.path.expanduser(text)
     if path.startswith("~"):
         # Do not quote the value: the user may have entered a secret instead of its path.
-        raise errors.UsageError("the ~ at its beginning is of nobody with a home here; write the path from / on")
+        raise errors.UsageError("the leading ~ names no user with a home directory; use an absolute path")
     if text[:1] + text[-1:] in QUOTES and not os.path.lexists(path):
-        raise errors.UsageError("a path stands here without quotes")
+        raise errors.UsageError("write the path without quotes")
     for slip, right in _SLIPS:
         found = slip.search(path)
         if found and not os.path.lexists(path[: (path + "/").index("/", found.end())]):
@@ -175,4 +175,4 @@ def absolute(path: str) -> str:
     try:
         return os.path.abspath(path)
     except FileNotFoundError:
-        raise errors.UsageError("the current folder was removed; write the path from / on") from None
+        raise errors.UsageError("the current directory was removed; use an absolute path") from None

@@ -143,63 +143,63 @@ def _of_requests(name: str, type: str, help: str, read: Callable[[Traffic], floa
     )
 
 
-CONNECTIONS = _gauge("connections", "Connections that this node accepted and that are open")
-MAX_CONNECTIONS = _gauge("max_connections", "Connections that this node accepts at once, as configured")
+CONNECTIONS = _gauge("connections", "Open inbound connections")
+MAX_CONNECTIONS = _gauge("max_connections", "Configured limit on inbound connections")
 CONNECTIONS_REFUSED = _counter(
-    "refused_connections", "Connections that this node closed before it served them, by docs/LIMITS.md", "why"
+    "refused_connections", "Connections closed without being served, by reason", "why"
 )
 REQUESTS = _counter("requests", "Requests answered, by verb and by OK or the error's token", "verb", "outcome")
 REQUEST_SECONDS = _of_requests(
-    "request_seconds", "histogram", "Requests answered, by how long they took, by door and verb", lambda found: found
+    "request_seconds", "histogram", "Request latency, by listener and verb", lambda found: found
 )
 RECEIVED_BYTES = _of_requests(
-    "received_bytes", "counter", "Bytes that came with requests: bodies, and files that the node read itself",
+    "received_bytes", "counter", "Bytes received in requests: bodies, and files that the node read itself",
     lambda found: found.received_bytes,
 )
 SENT_BYTES = _of_requests(
-    "sent_bytes", "counter", "Bytes that went out with answers: bodies, and files that the node wrote itself",
+    "sent_bytes", "counter", "Bytes sent in responses: bodies, and files that the node wrote itself",
     lambda found: found.sent_bytes,
 )
-GREENLET_FAILURES = _counter("greenlet_failures", "Exceptions that reached the top of a greenlet or a worker's step")
+GREENLET_FAILURES = _counter("greenlet_failures", "Uncaught exceptions in greenlets and worker steps")
 HUB_DELAY = Durations((0.001, 0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5))
 HUB_DELAY_SECONDS = View(
-    Row("p2pfs_hub_delay_seconds", "histogram", (), "How late the node came to what was due, twice a second"),
+    Row("p2pfs_hub_delay_seconds", "histogram", (), "Event loop delay, sampled twice a second"),
     lambda: [((), HUB_DELAY)],
 )
 BLOCKS_WRITTEN = _counter("blocks_written", "Blocks made durable on this node's disk")
 BYTES_WRITTEN = _counter("bytes_written", "Bytes of blocks made durable on this node's disk")
-BLOCKS_SENT = _counter("blocks_sent", "Blocks put to other nodes", "outcome")
-BLOCKS_FETCHED = _counter("blocks_fetched", "Blocks got from other nodes", "outcome")
-BLOCKS_CORRUPT = _counter("blocks_corrupt", "Blocks read here or got from a peer whose bytes did not match their name")
+BLOCKS_SENT = _counter("blocks_sent", "Blocks sent to other nodes", "outcome")
+BLOCKS_FETCHED = _counter("blocks_fetched", "Blocks fetched from other nodes", "outcome")
+BLOCKS_CORRUPT = _counter("blocks_corrupt", "Local or fetched blocks that did not match their CID")
 BLOCKS_READ = _counter("blocks_read", "Blocks that this node read for clients, wherever they were")
-READ_SECONDS = _counter("read_seconds", "How long these reads took, all added up")
-HEDGES = _counter("hedges", "Second holders asked because the first was slow or failed")
+READ_SECONDS = _counter("read_seconds", "Total time spent reading blocks for clients")
+HEDGES = _counter("hedges", "Hedged reads: a second replica was asked because the first was slow or failed")
 BLOCKS_SCRUBBED = _counter("scrubbed_blocks", "Blocks on this disk that the scrub read and found good")
 BYTES_SCRUBBED = _counter("scrubbed_bytes", "Bytes of blocks that the scrub read and found good")
 BLOCKS_REPAIRED = _counter("blocks_repaired", "Blocks that the audit fetched because this node should hold them")
 BYTES_REPAIRED = _counter("bytes_repaired", "Bytes of blocks that the audit fetched")
 BLOCKS_GIVEN_UP = _counter("blocks_given_up", "Blocks that the audit dropped because all their owners hold them")
-BLOCKS_COLLECTED = _counter("blocks_collected", "Blocks that the audit dropped because no pin wants them")
-AUDITS = _counter("audits", "Comparisons of the whole catalog with this node's disk that were completed")
-AUDIT_END = _gauge("audit_end_seconds", "Unix time at which the last comparison was complete")
-LEFT_BYTES = _gauge("left_bytes", "Bytes that this node should hold and has still to fetch")
-AUDIT_INTERVAL = _gauge("audit_interval_seconds", "How often the catalog is compared at least, as configured")
-LIVE_BLOCKS = _gauge("live_blocks", "Blocks in this node's charge that a pin wants")
-BELOW_BLOCKS = _gauge("below_blocks", "Blocks in this node's charge with fewer reachable copies than wanted")
-SINGLE_BLOCKS = _gauge("single_blocks", "Of them, those with one reachable copy")
-SILENT_BLOCKS = _gauge("silent_blocks", "Of them, those without a reachable copy while a member is away")
-LOST_BLOCKS = _gauge("lost_blocks", "Blocks in this node's charge that no member has")
-REPLICAS_WANTED = _gauge("replicas_wanted", "Replicas of each block, as configured")
-REPLICAS_POSSIBLE = _gauge("replicas_possible", "Replicas of each block for which there are nodes now")
+BLOCKS_COLLECTED = _counter("blocks_collected", "Blocks that garbage collection deleted because no pin references them")
+AUDITS = _counter("audits", "Completed audits, which compare the whole catalog with this node's disk")
+AUDIT_END = _gauge("audit_end_seconds", "Unix time at which the last audit finished")
+LEFT_BYTES = _gauge("left_bytes", "Bytes that this node should hold and has yet to fetch")
+AUDIT_INTERVAL = _gauge("audit_interval_seconds", "Configured maximum time between audits")
+LIVE_BLOCKS = _gauge("live_blocks", "Live blocks among those that this node counts")
+BELOW_BLOCKS = _gauge("below_blocks", "Under-replicated blocks among those that this node counts")
+SINGLE_BLOCKS = _gauge("single_blocks", "Under-replicated blocks with one reachable replica")
+SILENT_BLOCKS = _gauge("silent_blocks", "Blocks with no reachable replica while a member is dead or unresponsive")
+LOST_BLOCKS = _gauge("lost_blocks", "Blocks that no member has, among those that this node counts")
+REPLICAS_WANTED = _gauge("replicas_wanted", "Configured replication factor")
+REPLICAS_POSSIBLE = _gauge("replicas_possible", "Replication factor achievable with the current nodes")
 MEMBERS = _gauge("members", "Members that this node knows, by state", "state")
-PINS = _gauge("pins", "Pins in the catalog, tombstones left out")
+PINS = _gauge("pins", "Pins in the catalog, excluding tombstones")
 TOMBSTONES = _gauge("tombstones", "Records of removed pins in the catalog")
-MAX_PINS = _gauge("max_pins", "Records that the catalog takes, pins and tombstones, as configured")
+MAX_PINS = _gauge("max_pins", "Configured limit on catalog records, including tombstones")
 STORED_BLOCKS = _gauge("stored_blocks", "Blocks on this node's disk")
 STORED_BYTES = _gauge("stored_bytes", "Bytes of blocks on this node's disk")
-FREE_BYTES = _gauge("free_bytes", "Bytes that may still be stored: by the disk, max_size and reserve_free")
-FAILED_DISKS = _gauge("failed_disks", "Members that answer, and whose disk takes nothing")
-KEEPERS_LACK = _gauge("keepers_lack", "1 while too few keepers answer, so that buckets are neither changed nor read")
+FREE_BYTES = _gauge("free_bytes", "Bytes that can still be stored, limited by the disk, max_size and reserve_free")
+FAILED_DISKS = _gauge("failed_disks", "Reachable members whose disk rejects writes")
+KEEPERS_LACK = _gauge("keepers_lack", "1 while too few Raft voters respond, so buckets cannot be read or written")
 RAFT_IS_LEADER = _gauge("raft_is_leader", "1 while this node is the leader of the ledger")
 RAFT_IS_VOTER = _gauge("raft_is_voter", "1 while this node is a voter with an intact ledger")
 RAFT_VOTERS = _gauge("raft_voters", "Voters that this node knows of, reachable or not; 0: there is no ledger")
@@ -207,15 +207,15 @@ RAFT_TERM = _gauge("raft_term", "The Raft term that this node is in")
 RAFT_APPLIED = _gauge("raft_applied_index", "Index of the last entry in this node's ledger")
 RAFT_LAG = _gauge("raft_lag_entries", "Entries by which this node's ledger is behind the leader's; NaN: unknown")
 PROBLEMS = _gauge("problems", "Faults of this node's ledger, catalog, clock and workers, by their verdict", "verdict")
-DISK_FAILS = _gauge("disk_fails", "1 while this node's disk takes nothing")
-QUARANTINED = _gauge("quarantined_blocks", "Files in the quarantine folder")
+DISK_FAILS = _gauge("disk_fails", "1 while this node's disk rejects writes")
+QUARANTINED = _gauge("quarantined_blocks", "Files in the quarantine directory")
 SCRUB_OLDEST = _gauge(
-    "scrub_oldest_seconds", "No block on this disk was verified longer ago than this; +Inf: unknown"
+    "scrub_oldest_seconds", "Upper bound on the time since any local block was verified; +Inf: unknown"
 )
-SCRUB_PERIOD = _gauge("scrub_period_seconds", "Within which every block is to be verified again, as configured")
-CLOCK_APART = _gauge("clock_apart_seconds", "Between this node's clock and that of the member furthest from it")
+SCRUB_PERIOD = _gauge("scrub_period_seconds", "Configured period within which every block is verified")
+CLOCK_APART = _gauge("clock_apart_seconds", "Largest clock offset between this node and any member")
 CERTIFICATE_END = _gauge(
-    "certificate_end_seconds", "Unix time until which a certificate in use is valid: of the cluster, or for HTTPS", "of"
+    "certificate_end_seconds", "Unix time at which the cluster or HTTPS certificate expires", "of"
 )
 VERSION = _gauge("version_info", "1 for the version that this node runs", "version")
 

@@ -53,14 +53,14 @@ class Notifier:
                 channel.connect(self._address)
                 channel.send(message.encode())
         except OSError as error:
-            log.warning("cannot tell systemd %s: %s", lines[0], error)
+            log.warning("cannot notify systemd of %s: %s", lines[0], error)
 
 
 def _address(path: str) -> str | None:
     if path.startswith("@"):
         return "\0" + path[1:]  # the abstract namespace
     if path and not path.startswith("/"):
-        log.warning("NOTIFY_SOCKET %s is of a kind that is not supported", path)
+        log.warning("NOTIFY_SOCKET %s has an unsupported address type", path)
     return path if path.startswith("/") else None
 
 

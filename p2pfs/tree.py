@@ -108,7 +108,7 @@ def scan(path: str | bytes | os.PathLike[str], choice: FileSelection | None = No
         if inner.kind == "enter":
             try:
                 if len(stack) == MAX_TREE_DEPTH:
-                    raise errors.Refused(f"{show(inner.path)}: over {MAX_TREE_DEPTH} directories in each other")
+                    raise errors.Refused(f"{show(inner.path)}: over {MAX_TREE_DEPTH} nested directories")
                 stack.append(_enter(inner, folder.rules, choice, found.st_dev))
             except errors.P2pfsError as error:
                 choice.miss(inner.path, error)
@@ -133,7 +133,7 @@ def open_file(path: bytes) -> int:
     if stat.S_ISREG(os.fstat(fd).st_mode):
         return fd
     os.close(fd)
-    raise errors.Refused(f"{show(path)} was a file and is none any more")
+    raise errors.Refused(f"{show(path)} is no longer a regular file")
 
 
 class Unread(errors.Refused):

@@ -33,7 +33,7 @@ _MAX_DURATION_MS = 100 * 366 * 86_400_000
 def _amount(text: str, factors: dict[str, int], what: str, allowed: str, most: int) -> Fraction:
     match = _NUMBER.fullmatch(text.strip())
     if match is None or match[2] not in factors:
-        raise errors.UsageError(f"{text[:40]!r} is no {what}; allowed: {allowed}")
+        raise errors.UsageError(f"{text[:40]!r} is not a {what}; allowed: {allowed}")
     amount = Fraction(match[1]) * factors[match[2]]
     if amount >= most:
         raise errors.UsageError(f"{text[:40]!r} is too large for a {what}")

@@ -36,7 +36,7 @@ class Patterns:
             try:
                 pattern = GitIgnoreSpecPattern(text.removesuffix("/"))
             except ValueError:
-                raise errors.UsageError(f"{where}, line {number}: {line[:80]!r} is no pattern") from None
+                raise errors.UsageError(f"{where}, line {number}: {line[:80]!r} is not a valid pattern") from None
             if pattern.regex is not None and pattern.include is not None:
                 self._lines.append(_Line(pattern.regex, pattern.include, text.endswith("/")))
         self._lines.reverse()

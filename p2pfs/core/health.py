@@ -51,14 +51,14 @@ class Figures(NamedTuple):
     def from_wire(cls, value: object) -> Figures:
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
-            raise errors.ProtocolError("the figures of an audit are no object")
+            raise errors.ProtocolError("the audit figures are not a JSON object")
         return cls(**{field: _count(field, value) for field in cls._fields})
 
 
 def _count(field: str, value: dict[str, Any]) -> int:
     count = value.get(field)
     if type(count) is not int or not 0 <= count <= _MAX_COUNT:
-        raise errors.ProtocolError(f"the figure {field} of an audit cannot be {ascii(count)[:60]}")
+        raise errors.ProtocolError(f"the audit figure {field} cannot be {ascii(count)[:60]}")
     return count
 
 
@@ -175,12 +175,12 @@ def judge(
     reasons = [it.text for it in worst_first([*short, *of_blocks(sums, absent), *problems])]
     reasons += _of_members(away, silent, unaudited, has_takeover=shortage is None or shortage.has_takeover)
     reasons += _of_work(figures, sums, time_to_go_s)
-    reasons += [f"{name} has no room for the blocks that it lacks; make room, or add a node" for name in stalled]
+    reasons += [f"{name} has no free space for its missing blocks; free up space, or add a node" for name in stalled]
     reasons += [one.text for one in closed]
     if wanted < replicas and shortage is None:
-        reasons.append(f"{replicas} copies are wanted, the members there are can hold {wanted}")
+        reasons.append(f"{replicas} replicas are configured, but the current members can hold only {wanted}")
     if not is_current:
-        reasons.append("the audit is not through with the last change yet")
+        reasons.append("the audit has not caught up with the latest change yet")
     verdicts = [_verdict(sums, [*away, *silent, *unaudited, *closed]), *(it.verdict for it in problems)]
     return Health(max(verdicts, key=VERDICTS.index), tuple(reasons), left_bytes, time_to_go_s)
 
@@ -208,7 +208,7 @@ def against_stopping(
     if only_here_blocks:
         reasons.append(f"{_are(only_here_blocks, only_here_bytes)} on no other member that answers")
     if unreadable:
-        reasons.append(f"what {unreadable} roots want is not known: branches of them cannot be read")
+        reasons.append(f"the blocks of {unreadable} roots cannot be listed: some branches cannot be read")
     if not has_pins_elsewhere:
         reasons.append("no other member has all pins that are known here")
     if others < quorum:
@@ -238,15 +238,15 @@ def of_blocks(sums: Figures, absent: Sequence[str]) -> Iterable[Problem]:
     """Yield the block problems in the figures. `absent` names the members that are down or did not respond."""
     if sums.lost_blocks:
         lost = _are(sums.lost_blocks, sums.lost_bytes)
-        yield Problem("lost", f"{lost} on no member; store the files again that have them")
+        yield Problem("lost", f"{lost} on no member; store the affected files again")
     if sums.silent_blocks:
         silent = _are(sums.silent_blocks, sums.silent_bytes)
         what_to_do = f"; bring back {', '.join(absent)}" if absent else ""
         yield Problem("at-risk", f"{silent} on no member that answered{what_to_do}")
     if sums.single_blocks:
-        yield Problem("at-risk", f"{_have(sums.single_blocks, sums.single_bytes)} one copy left")
+        yield Problem("at-risk", f"{_have(sums.single_blocks, sums.single_bytes)} only one replica left")
     if sums.below_blocks:
-        yield Problem("degraded", f"{_have(sums.below_blocks, sums.below_bytes)} fewer copies than wanted")
+        yield Problem("degraded", f"{_are(sums.below_blocks, sums.below_bytes)} under-replicated")
 
 
 def _of_members(
@@ -256,25 +256,25 @@ def _of_members(
         if one.left_s > 0:
             until = f"are taken over in {format_duration(one.left_s)} unless it comes back"
         else:
-            until = f"are the others' now; {'mend it' if one.fault else 'bring it back, or `forget` it'}"
-        what = f"the disk of {one.name} takes nothing, {one.fault}" if one.fault else f"away: {one.name}"
+            until = f"have been reassigned; {'repair it' if one.fault else 'bring it back, or `forget` it'}"
+        what = f"the disk of {one.name} rejects writes, {one.fault}" if one.fault else f"dead: {one.name}"
         yield f"{what}; its shards {until}" if has_takeover else what
     if unaudited:
-        yield f"{', '.join(unaudited)} started a short while ago, and the first audit is under way"
+        yield f"{', '.join(unaudited)} started recently, and the first audit is still running"
     if silent:
-        yield f"no answer from {', '.join(sorted(silent))}: what they lack is not in these figures"
+        yield f"no answer from {', '.join(sorted(silent))}: these figures omit their missing blocks"
 
 
 def _of_work(figures: Mapping[str, Figures], sums: Figures, time_to_go_s: float | None) -> Iterable[str]:
     if sums.missing_blocks:
         names = ", ".join(sorted(name for name, one in figures.items() if one.missing_blocks))
-        what = "being restored" if sums.below_blocks else "moving in"
+        what = "being restored" if sums.below_blocks else "rebalancing"
         until = "" if time_to_go_s is None else f", {format_duration(time_to_go_s)} to go"
         yield f"{what}: {_quantity(sums.missing_blocks, sums.missing_bytes)} to {names}{until}"
     if sums.displaced_blocks:
         names = ", ".join(sorted(name for name, one in figures.items() if one.displaced_blocks))
         amount = _quantity(sums.displaced_blocks, sums.displaced_bytes)
-        yield f"no room for {amount} on {names}, others hold them; give it more room, or add a node"
+        yield f"no free space for {amount} on {names}, so other nodes hold them; add space, or add a node"
 
 
 def _quantity(blocks: int, size: int) -> str:

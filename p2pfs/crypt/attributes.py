@@ -60,7 +60,7 @@ class Kept:
                 if is_first:
                     is_first = False
                     if one + b"\n" != _HEAD:
-                        raise errors.Malformed("the attributes of an encrypted directory are of another version")
+                        raise errors.Malformed("the attributes of an encrypted directory have an unsupported version")
                 else:
                     self._numbers.extend(_numbers(one))
             if len(rest) > MAX_LINE_BYTES:
@@ -97,5 +97,5 @@ def _numbers(one: bytes) -> tuple[int, int, int]:
         if not (_NO_MODE <= mode <= 0o7777 and -(1 << 63) <= seconds < 1 << 63 and 0 <= nanoseconds < 1_000_000_000):
             raise ValueError
     except (ValueError, TypeError, RecursionError):
-        raise errors.Malformed("a line of an encrypted directory's attributes is none") from None
+        raise errors.Malformed("a line of an encrypted directory's attributes is invalid") from None
     return mode, seconds, nanoseconds

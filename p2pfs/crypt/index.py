@@ -116,7 +116,7 @@ def read_rows(pieces: Iterable[bytes]) -> Iterator[Row]:
     depth = number = 0
     lines = _lines(pieces)
     if _parse(next(lines, b"")) != _HEAD:
-        raise errors.Malformed("the index of an encrypted directory begins with another line than this version knows")
+        raise errors.Malformed("the index of an encrypted directory has a header that this version does not know")
     for line in lines:
         row = _row(_parse(line))
         depth += {"enter": 1, "leave": -1}.get(row.kind, 0)
@@ -147,9 +147,9 @@ def _parse(line: bytes) -> dict[str, Any]:
             raise ValueError
         row = json.loads(line)
     except (ValueError, RecursionError):
-        raise errors.Malformed("a line of an encrypted directory's index is no JSON, or too long") from None
+        raise errors.Malformed("a line of an encrypted directory's index is not JSON, or too long") from None
     if not isinstance(row, dict):
-        raise errors.Malformed("a line of an encrypted directory's index is no object")
+        raise errors.Malformed("a line of an encrypted directory's index is not a JSON object")
     return row
 
 
@@ -174,7 +174,7 @@ def _row(row: dict[str, Any]) -> Row:
         return Row("file", name, row["size"], key)
     except (KeyError, ValueError, binascii.Error, errors.UsageError) as error:
         # Do not quote the line: it may contain a key.
-        reason = str(error) if isinstance(error, errors.UsageError) else "it is no line that this version knows"
+        reason = str(error) if isinstance(error, errors.UsageError) else "this version does not know its format"
         raise errors.Malformed(f"a line of an encrypted directory's index: {reason}") from None
 
 

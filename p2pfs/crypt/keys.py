@@ -28,7 +28,7 @@ def parse_key_file(data: bytes) -> bytes:
         return data
     if found := _HEX_KEY.fullmatch(data):
         return bytes.fromhex(found[1].decode("ascii"))
-    raise errors.UsageError("a key file holds 32 bytes, or 64 hex digits")
+    raise errors.UsageError("a key file must hold 32 bytes, or 64 hex digits")
 
 
 def key_of_file(secret: bytes, salt: bytes) -> bytes:
@@ -42,7 +42,7 @@ def key_of_file(secret: bytes, salt: bytes) -> bytes:
 def key_of_passphrase(passphrase: bytes, salt: bytes, log_n: int) -> bytes:
     """Derive a root's key from a passphrase with scrypt (RFC 7914), r = 8 and p = 1. Raises UsageError."""
     if not SCRYPT_LOG_N_LEAST <= log_n <= SCRYPT_LOG_N_MOST:
-        raise errors.UsageError(f"scrypt with 2^{log_n} blocks; {SCRYPT_LOG_N_LEAST} to {SCRYPT_LOG_N_MOST} are taken")
+        raise errors.UsageError(f"scrypt with 2^{log_n} blocks; {SCRYPT_LOG_N_LEAST} to {SCRYPT_LOG_N_MOST} are valid")
     if not passphrase:
         raise errors.UsageError("an empty passphrase protects nothing")
     from Crypto.Protocol.KDF import scrypt

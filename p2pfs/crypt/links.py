@@ -42,7 +42,7 @@ class Link(NamedTuple):
     def parse(cls, text: str) -> Link:
         """Parse a link. Raises UsageError, without quoting anything that may be a key."""
         if len(text) > MAX_CHARS:
-            raise errors.UsageError(f"{len(text)} characters are no link")
+            raise errors.UsageError(f"{len(text)} characters are too many for a link")
         text = text.strip(AROUND)
         named, mark, fragment = text.removeprefix(SCHEME).rpartition("#")
         if not text.startswith(SCHEME):
@@ -53,10 +53,10 @@ class Link(NamedTuple):
         try:
             cid = CID.parse(head)
         except errors.BadCid:
-            raise errors.UsageError("a link looks like p2pfs:CID#k=KEY; what follows p2pfs: is no CID here") from None
+            raise errors.UsageError("a link looks like p2pfs:CID#k=KEY; what follows p2pfs: is not a CID") from None
         found = _FRAGMENT.fullmatch(fragment)
         if not found:
-            raise errors.UsageError(f"{SCHEME}{named}#...: after the # stand k=, f= or p= and a value, as printed")
+            raise errors.UsageError(f"{SCHEME}{named}#...: the # must be followed by k=, f= or p= and a value")
         key, of_file, log_n, of_passphrase = found.groups()
         kind = "link" if key else "key-file" if of_file else "passphrase"
         value = _decode(key or of_file or of_passphrase, KEY_BYTES if key else ROOT_SALT_BYTES)
@@ -83,5 +83,5 @@ def _decode(text: str, size: int) -> bytes:
         value = b""
     # Accept only the canonical encoding, or unused bits would give one key several links.
     if len(value) != size or base64.urlsafe_b64encode(value).decode("ascii").rstrip("=") != text:
-        raise errors.UsageError(f"after the # of a link stand {size} bytes as base64url; it was cut or mistyped")
+        raise errors.UsageError(f"expected {size} bytes of base64url after the #; the link was cut or mistyped")
     return value

@@ -72,7 +72,7 @@ def plain_size(sealed_bytes: int) -> int:
     count = -(-sealed_bytes // SEGMENT_BYTES)
     plain_bytes = sealed_bytes - HEADER_BYTES - count * TAG_BYTES
     if plain_bytes < 0 or count > MAX_SEGMENTS or sealed_size(plain_bytes) != sealed_bytes:
-        raise errors.Corrupt(f"{sealed_bytes} bytes are no encrypted file: it was cut, or is none")
+        raise errors.Corrupt(f"{sealed_bytes} bytes cannot be an encrypted file: it is truncated or not encrypted")
     return plain_bytes
 
 
@@ -98,7 +98,7 @@ class Cipher:
     def __init__(self, key: bytes, header: bytes, context: bytes = b"") -> None:
         """`context` is the associated data, which must match on decryption. Raises Corrupt for an invalid header."""
         if len(header) != HEADER_BYTES or header[0] != HEADER_BYTES:
-            raise errors.Corrupt("no encrypted file: it does not begin as one")
+            raise errors.Corrupt("not an encrypted file: the header is missing")
         self.header = header
         self._prefix = header[1 + SALT_BYTES :]
         salt = header[1 : 1 + SALT_BYTES]
@@ -128,8 +128,8 @@ class Cipher:
                 return out[: end - begin]
             out[: end - begin] = bytes(end - begin)
         raise errors.Corrupt(
-            f"encrypted bytes {segment.sealed_start} to {segment.sealed_start + len(sealed)} do not open: "
-            "the key is another's, or they were changed, moved or cut"
+            f"encrypted bytes {segment.sealed_start} to {segment.sealed_start + len(sealed)} cannot be decrypted: "
+            "the key is wrong, or they were changed, moved or truncated"
         )
 
     def _encrypt(self, nonce: bytes, plain: bytes | memoryview, out: memoryview) -> bytes:

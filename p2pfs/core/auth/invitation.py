@@ -59,18 +59,18 @@ def parse_token(text: str) -> InvitationToken:
     """Parse a token, ignoring whitespace and surrounding text. Raises Refused, without quoting the token."""
     found = re.search(re.escape(PREFIX) + "[a-z2-7]*", "".join(text.split()).lower())
     if found is None:
-        raise errors.Refused(f"that is no invitation: one begins with {PREFIX}; p2pfs-cli invite on a member prints it")
+        raise errors.Refused(f"not an invitation: it must begin with {PREFIX}; run p2pfs-cli invite on a member")
     body = _decode(found[0])
     if body is None:
-        raise errors.Refused("the invitation is not as it was printed: characters are missing or differ; copy it again")
+        raise errors.Refused("the invitation is damaged: characters are missing or wrong; copy it again")
     if body[0] != VERSION:
-        raise errors.Refused(f"the invitation has the form {body[0]}, this p2pfs knows {VERSION}; install that node's")
+        raise errors.Refused(f"the invitation has format {body[0]}, not {VERSION}; install the inviting node's version")
     cluster_end = 1 + _EXPIRES_BYTES + CLUSTER_DIGITS // 2
     secret_end = cluster_end + SECRET_BYTES
     address = body[secret_end:].decode("latin-1")
     match = ADDRESS.fullmatch(address)
     if match is None or not 1 <= int(match[1]) <= 65535:
-        raise errors.Refused("the invitation names no address that one can connect to")
+        raise errors.Refused("the invitation contains no usable address")
     return InvitationToken(
         address, body[1 + _EXPIRES_BYTES : cluster_end].hex(), int.from_bytes(body[1 : 1 + _EXPIRES_BYTES], "big"),
         body[cluster_end:secret_end],

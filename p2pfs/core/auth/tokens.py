@@ -47,7 +47,7 @@ def make(key: bytes, role: str, expires: int, id_bytes: bytes) -> tuple[str, Tok
 def check(keys: Iterable[bytes], text: str, now: float) -> Token:
     """Verify a token against any of `keys` and return its claims. Raises IdentityRefused, without quoting the token."""
     if not _FORM.fullmatch(text):
-        raise errors.IdentityRefused("that is no token; p2pfs-cli token prints one")
+        raise errors.IdentityRefused("not a valid token; p2pfs-cli token prints one")
     digits = text.removeprefix(PREFIX)
     data = base64.b32decode(digits.upper() + "=" * (-len(digits) % 8))
     body, proof = data[:_FIXED_BYTES], data[_FIXED_BYTES:]
@@ -55,7 +55,7 @@ def check(keys: Iterable[bytes], text: str, now: float) -> Token:
     # The last digit has an unused bit; accept only the canonical encoding.
     if not is_ours or _base32(data) != digits or body[0] != VERSION or body[1] >= len(_ROLES):
         raise errors.IdentityRefused(
-            "the token is not of this cluster, or of a secret that is not accepted any more; p2pfs-cli token makes one"
+            "the token is from another cluster, or its secret is no longer accepted; p2pfs-cli token makes a new one"
         )
     token = Token(
         _base32(body[2 + _EXPIRES_BYTES :]), _ROLES[body[1]], int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big")

@@ -46,7 +46,7 @@ def parse(cid: CID, block: Buffer) -> tuple[list[PBLink], UnixFs]:
     try:
         links, data = dagpb.decode(block)
         if data is None:
-            raise errors.Malformed("no UnixFS data in it, so neither file nor directory")
+            raise errors.Malformed("it has no UnixFS data, so it is neither file nor directory")
         return links, unixfs.decode(data)
     except errors.Malformed as error:
         raise errors.Malformed(f"{cid}: {error}") from None
@@ -74,7 +74,7 @@ def kind(cid: CID, node: UnixFs) -> str:
     """Return "file", "directory" or "symlink"."""
     if node.type not in _KINDS:
         name = unixfs.TYPE_NAMES.get(node.type, node.type)
-        raise errors.Malformed(f"{cid} is UnixFS of type {name}, which is not read here")
+        raise errors.Malformed(f"{cid} is UnixFS of type {name}, which is not supported")
     return _KINDS[node.type]
 
 
@@ -109,5 +109,5 @@ def shard_links(load: Load, cid: CID, shape: hamt.Shape) -> list[PBLink]:
     """Load a child HAMT shard and return its links. It must have its parent's `shape`."""
     links, node = parse(cid, fetch(load, cid))
     if node.type != TYPE_SHARD or hamt.shape_of(node) != shape:
-        raise errors.Malformed(f"{cid} is no directory shard like the one above it")
+        raise errors.Malformed(f"{cid} is not a directory shard of the same kind as its parent")
     return links

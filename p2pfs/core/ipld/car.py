@@ -117,7 +117,7 @@ def _decode_header(data: bytes) -> list[CID]:
             raise errors.Malformed(f"the CAR's header has an unknown field {key[:32]!r}")
     version, roots = fields.get(b"version"), fields.get(b"roots")
     if version == 2:
-        raise errors.Malformed("this is a CARv2; only CARv1 is read; write it again as CARv1")
+        raise errors.Malformed("this is a CARv2; only CARv1 is supported; convert it to CARv1")
     if version != 1 or not isinstance(roots, list):
         raise errors.Malformed(f"the CAR's header has version {version} and {'' if roots else 'no '}roots; no CARv1")
     if pos != len(data) or count != len(fields):
@@ -133,18 +133,18 @@ def _decode_roots(data: bytes, pos: int) -> tuple[list[CID], int]:
         size, pos = _expect(data, pos, _BYTES)
         name, pos = data[pos : pos + size], pos + size
         if tag != _TAG_CID or len(name) != size or not name.startswith(b"\0"):
-            raise errors.Malformed("a root in the CAR's header is no CID")
+            raise errors.Malformed("a root in the CAR's header is not a CID")
         try:
             roots.append(CID.decode(name[1:]))
         except errors.BadCid as error:
-            raise errors.Malformed(f"a root in the CAR's header is no usable CID: {error}") from None
+            raise errors.Malformed(f"a root in the CAR's header is not a usable CID: {error}") from None
     return roots, pos
 
 
 def _expect(data: bytes, pos: int, major: int) -> tuple[int, int]:
     """Decode a CBOR head of this major type; return its argument and end position (RFC 8949, section 3)."""
     if pos >= len(data) or data[pos] >> 5 != major:
-        raise errors.Malformed(f"the CAR's header is not what CARv1 wants, at byte {pos} of it")
+        raise errors.Malformed(f"the CAR's header is not valid CARv1, at header byte {pos}")
     short = data[pos] & 31
     if short < 24:
         return short, pos + 1

@@ -70,7 +70,7 @@ class CID(NamedTuple):
             if (codec := _COMMON.get(data[:4])) is not None:
                 return cls(codec, data[2:])
         if len(text) > MAX_TEXT_CHARS:
-            raise errors.BadCid(f"{text[:64]}...: {len(text)} characters are no CID")
+            raise errors.BadCid(f"{text[:64]}...: {len(text)} characters are too many for a CID")
         try:
             data = _decode_text(text)
             if len(text) != 46 or not text.startswith("Qm"):
@@ -81,8 +81,8 @@ class CID(NamedTuple):
             return cls.decode(data)
         except (ValueError, errors.BadCid) as error:
             is_digest = _HEX_DIGEST.fullmatch(text)
-            why = f"it looks like a SHA-256; a file is named by it so: sha256:{text}" if is_digest else error
-            raise errors.BadCid(f"{text!r} is no CID: {why}") from None
+            why = f"it looks like a SHA-256; refer to the file as sha256:{text}" if is_digest else error
+            raise errors.BadCid(f"{text!r} is not a valid CID: {why}") from None
 
     @classmethod
     def decode(cls, data: bytes) -> CID:
@@ -104,7 +104,7 @@ class CID(NamedTuple):
                 return cls(DAG_PB, mh, 0), end
             version, at = varint.decode(buf, pos)
             if version != 1:
-                raise errors.BadCid(f"CID version {version}; 0 and 1 exist")
+                raise errors.BadCid(f"CID version {version}; only 0 and 1 exist")
             codec, at = varint.decode(buf, at)
             mh, end = read(buf, at)
             return cls(codec, mh), end
@@ -156,10 +156,10 @@ def begins_with_cid(ref: str) -> bool:
 def _decode_text(text: str) -> bytes:
     # Every path raises only ValueError; binascii.Error is a subclass.
     if not text.isascii():
-        raise ValueError("a character is of no base")  # The Kelvin sign would lowercase to k.
+        raise ValueError("it contains a non-ASCII character")  # The Kelvin sign would lowercase to k.
     if text.startswith("Qm"):
         if len(text) != 46:
-            raise ValueError(f"one that begins with Qm has 46 characters, not {len(text)}; copy it again")
+            raise ValueError(f"a CID that begins with Qm has 46 characters, not {len(text)}; copy it again")
         return _from_base(text, 58, _BASE58_VALUES)
     base, body = text[:1], text[1:]
     if base in ("b", "B"):
@@ -172,7 +172,7 @@ def _decode_text(text: str) -> bytes:
         if (body.lower() if base == "f" else body.upper()) != body:
             raise ValueError("mixed case")
         return binascii.unhexlify(body)
-    raise ValueError("it begins with none of b, k, z, f, Qm" if text else "it is empty")
+    raise ValueError("it must begin with b, k, z, f or Qm" if text else "it is empty")
 
 
 def _lower(body: str) -> str:
@@ -184,11 +184,11 @@ def _lower(body: str) -> str:
 def _from_base32(body: str) -> bytes:
     # The standard library's decoder accepts non-canonical input and takes ten times as long.
     if not _BASE32_TEXT.fullmatch(body):
-        raise ValueError("a character is not of base32, or of the other case")
+        raise ValueError("a character is not base32, or has the wrong case")
     size, spare = divmod(5 * len(body), 8)
     number = int(body.encode().translate(_BASE32_DIGITS) or "0", 32)
     if spare >= 5 or number & ((1 << spare) - 1):
-        raise ValueError("bits are left over: characters are missing, or too many")
+        raise ValueError("bits are left over: characters are missing or extra")
     return (number >> spare).to_bytes(size, "big")
 
 
@@ -213,7 +213,7 @@ def _from_base(body: str, base: int, values: dict[str, int]) -> bytes:
     for char in body:
         value = values.get(char)
         if value is None:
-            raise ValueError(f"the character {char!r} is not of base{base}")
+            raise ValueError(f"{char!r} is not a base{base} character")
         number = number * base + value
     zero = next(char for char, value in values.items() if not value)
     zeros = len(body) - len(body.lstrip(zero))

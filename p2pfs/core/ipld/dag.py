@@ -196,7 +196,7 @@ def _enter(load: Load, cid: CID, name: bytes) -> CID | None:
     """Look up a name in a directory. Raises NotFound if `cid` is not a directory."""
     links, node = ([], None) if branch.is_plain(cid) else branch.parse(cid, branch.fetch(load, cid))
     if node is None or branch.kind(cid, node) != "directory":
-        raise errors.NotFound(f"there is no {show(name)} in {cid}, which is no directory")
+        raise errors.NotFound(f"there is no {show(name)} in {cid}, which is not a directory")
     if node.type == TYPE_SHARD:
         return _look_up(load, cid, links, node, name)
     return next((branch.child(cid, hash) for hash, other, _ in links if other == name), None)
@@ -218,7 +218,7 @@ def _look_up(load: Load, cid: CID, links: list[PBLink], node: UnixFs, name: byte
             return None
         cid = deeper
         links = branch.shard_links(load, cid, shape)
-    raise errors.Malformed(f"{cid} is a directory shard deeper than the hash of a name is long")
+    raise errors.Malformed(f"{cid} is a directory shard nested deeper than the name hash allows")
 
 
 def entries(load: Load, cid: CID) -> Iterator[Entry]:
@@ -322,4 +322,4 @@ def children(cid: CID, block: Buffer) -> list[tuple[CID, int]]:
 
 def _limit_pending(root: CID, stack: Sequence[object]) -> None:
     if len(stack) > MAX_PENDING:
-        raise errors.Malformed(f"{root} is too wide and deep at once: over {MAX_PENDING} links wait to be looked at")
+        raise errors.Malformed(f"{root} is too wide and deep at once: over {MAX_PENDING} links are pending")

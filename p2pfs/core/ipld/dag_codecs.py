@@ -56,7 +56,7 @@ def follow(cid: CID, block: Buffer, names: Sequence[bytes]) -> tuple[CID, int]:
 def _parse_cbor(block: bytes, links: list[CID]) -> Any:
     def link(tag: cbor2.CBORTag, _: bool) -> CID:
         if tag.tag != _TAG_CID or not isinstance(tag.value, bytes) or not tag.value.startswith(b"\0"):
-            raise ValueError(f"tag {tag.tag} is no link")
+            raise ValueError(f"tag {tag.tag} is not a link")
         links.append(CID.decode(tag.value[1:]))
         return links[-1]
 
@@ -67,7 +67,7 @@ def _parse_cbor(block: bytes, links: list[CID]) -> Any:
 
 
 def _refuse(*_: Any) -> NoReturn:
-    raise ValueError("dag-cbor has no other tag than that of links")
+    raise ValueError("dag-cbor allows only the link tag")
 
 
 def _parse_json(block: bytes, links: list[CID]) -> Any:

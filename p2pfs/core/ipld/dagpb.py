@@ -110,7 +110,7 @@ def _decode_any_link(buf: bytes, pos: int, end: int) -> PBLink:
         tag = buf[pos]
         # Tags are single bytes in ascending order, so this finds both repeated and misordered fields.
         if tag <= last:
-            raise errors.Malformed(f"a dag-pb link repeats or disorders its fields (tag {tag:#04x} at byte {pos})")
+            raise errors.Malformed(f"a dag-pb link has repeated or misordered fields (tag {tag:#04x} at byte {pos})")
         last = tag
         if tag == _TSIZE:
             tsize, pos = varint.decode_protobuf(buf, pos + 1)

@@ -44,7 +44,7 @@ def build_directory(
     for _, name, _ in links:
         check_name(name)
         if name == last:
-            raise errors.UsageError(f"the name {show(name)} is twice in one directory")
+            raise errors.UsageError(f"the name {show(name)} occurs twice in one directory")
         last = name
     data = unixfs.DIRECTORY_DATA + attributes
     if _size(links, data, profile) > HAMT_THRESHOLD_BYTES:

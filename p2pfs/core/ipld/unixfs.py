@@ -117,7 +117,7 @@ def decode(data: bytes) -> UnixFs:
             elif field == 8:
                 mtime = _decode_mtime(data[pos:end])
             elif field in (1, 3, 5, 6, 7):
-                raise errors.Malformed(f"UnixFS field {field} is no number")
+                raise errors.Malformed(f"UnixFS field {field} is not a number")
             pos = end
         else:
             pos = _skip_fixed(field, wire_type, pos, size)

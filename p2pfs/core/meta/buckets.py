@@ -34,7 +34,7 @@ def split_name(name: str) -> tuple[str, str]:
     """Split `s3://BUCKET/KEY` into bucket and key; the scheme is optional. Raises UsageError if the key is too long."""
     bucket, _, key = name.removeprefix(SCHEME).partition("/")
     if len(key.encode("utf-8", "surrogateescape")) > MAX_KEY_BYTES:
-        raise errors.UsageError(f"a key has up to {MAX_KEY_BYTES} bytes")
+        raise errors.UsageError(f"a key may have up to {MAX_KEY_BYTES} bytes")
     return bucket, key
 
 

@@ -123,13 +123,13 @@ def _place(value: object) -> RowKey:
     except (TypeError, UnicodeEncodeError):
         is_good = False
     if not is_good or type(place.version) is not int or not -(2**63) <= place.version < 2**63:
-        raise errors.ProtocolError(f"{ascii(value)[:80]} is no place in the ledger")
+        raise errors.ProtocolError(f"{ascii(value)[:80]} is not a valid ledger key")
     return place
 
 
 def _number(value: object, least: int = 0) -> int:
     if type(value) is not int or not least <= value <= LAST:
-        raise errors.ProtocolError(f"{ascii(value)[:60]} is no number of a change")
+        raise errors.ProtocolError(f"{ascii(value)[:60]} is not a valid change number")
     return value
 
 
@@ -137,7 +137,7 @@ def _text(value: object) -> str | None:
     if value is None:
         return None
     if not isinstance(value, str) or len(value) > MAX_VALUE_BYTES or not value.startswith("{"):
-        raise errors.ProtocolError(f"{ascii(value)[:60]} is no value of a row")
+        raise errors.ProtocolError(f"{ascii(value)[:60]} is not a valid row value")
     return value
 
 

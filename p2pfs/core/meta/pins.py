@@ -90,7 +90,7 @@ class Pin(NamedTuple):
     def from_wire(cls, value: object) -> Pin:
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
-            raise errors.ProtocolError("a catalog record is no object")
+            raise errors.ProtocolError("a catalog record is not a JSON object")
         missing = [field for field in cls._fields if field not in value and field != "expires"]
         if missing:
             raise errors.ProtocolError(f"a catalog record lacks {', '.join(missing)}")
@@ -140,7 +140,7 @@ def record_digest(pin: Pin) -> int:
 def split_digests(body: bytes) -> set[bytes]:
     """Split the body of a BUCKET request or response into record digests. Raises ProtocolError."""
     if len(body) % DIGEST_BYTES:
-        raise errors.ProtocolError(f"{len(body)} bytes are no list of {DIGEST_BYTES}-byte digests")
+        raise errors.ProtocolError(f"{len(body)} bytes are not a list of {DIGEST_BYTES}-byte digests")
     return {body[start : start + DIGEST_BYTES] for start in range(0, len(body), DIGEST_BYTES)}
 
 
@@ -201,7 +201,7 @@ def check_name(name: str) -> str:
     except UnicodeEncodeError:
         raise errors.ProtocolError(f"the name {ascii(name)[:60]} is not valid UTF-8") from None
     if size > MAX_NAME_BYTES:
-        raise errors.ProtocolError(f"the name {name[:20]!a}... has {size} bytes; at most {MAX_NAME_BYTES} go")
+        raise errors.ProtocolError(f"the name {name[:20]!a}... has {size} bytes; the limit is {MAX_NAME_BYTES}")
     if any(unicodedata.category(character) in ("Cc", "Zl", "Zp") for character in name):
         raise errors.ProtocolError(f"the name {ascii(name)[:60]} has a control character or line end in it")
     return name

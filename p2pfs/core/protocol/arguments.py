@@ -13,7 +13,7 @@ from p2pfs.core.ipld.cid import CID
 
 def _decode_int(word: str) -> int:
     if not word.isascii() or not word.isdigit() or len(word) > 20:
-        raise errors.ProtocolError(f"{word[:40]!r} is no whole number")
+        raise errors.ProtocolError(f"{word[:40]!r} is not a whole number")
     return int(word)
 
 
@@ -29,7 +29,7 @@ def encode_text(value: str | bytes) -> str:
     try:
         raw = value if isinstance(value, bytes) else value.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise errors.UsageError(f"{value!r} is no text: it has half of a character") from None
+        raise errors.UsageError(f"{value!r} is not valid text: it has half of a character") from None
     return quote(raw, safe="/:@+,=~") or "%"
 
 

@@ -94,7 +94,7 @@ def parse_cid(word: bytes) -> CID:
     try:
         return CID.parse(word.decode("ascii"))
     except (errors.BadCid, UnicodeDecodeError):
-        raise errors.ProtocolError(f"{word[:80]!r} is no CID") from None
+        raise errors.ProtocolError(f"{word[:80]!r} is not a CID") from None
 
 
 def format_outcome(outcome: int | errors.P2pfsError | None) -> bytes:
@@ -118,7 +118,7 @@ def parse_outcome(text: bytes) -> int | errors.P2pfsError | None:
             wire.parse_reply(text)
         except errors.P2pfsError as error:
             return error
-    raise errors.ProtocolError(f"{text[:40]!r} does not tell what became of a block")
+    raise errors.ProtocolError(f"{text[:40]!r} is not a valid block result")
 
 
 def format_outcomes(outcomes: Iterable[int | errors.P2pfsError | None]) -> bytes:
@@ -130,5 +130,5 @@ def parse_outcomes(body: bytes, count: int) -> list[int | errors.P2pfsError | No
     """Decode exactly `count` results. Raises ProtocolError."""
     lines = body.split(b"\n")
     if len(lines) != count:
-        raise errors.ProtocolError(f"{len(lines)} lines tell what became of {count} blocks")
+        raise errors.ProtocolError(f"got {len(lines)} result lines for {count} blocks")
     return [parse_outcome(line) for line in lines]

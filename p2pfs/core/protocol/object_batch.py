@@ -27,15 +27,15 @@ def unpack(body: bytes) -> list[tuple[Any, memoryview | None]]:
     at = body.find(b"\n") + 1
     rows = wire.parse_json(body[:at], list)
     if len(rows) > MOST:
-        raise errors.TooBig(f"{len(rows)} parcels in one message, at most {MOST}")
+        raise errors.TooBig(f"{len(rows)} objects in one message, at most {MOST}")
     parcels: list[tuple[Any, memoryview | None]] = []
     view = memoryview(body)
     for row in rows:
         if not isinstance(row, list) or len(row) != 2 or not (row[1] is None or (type(row[1]) is int and row[1] >= 0)):
-            raise errors.ProtocolError("a parcel is a value, and the length of its bytes or null")
+            raise errors.ProtocolError("a batch item must be a value, and its content length or null")
         value, length = row
         parcels.append((value, None if length is None else view[at : at + length]))
         at += length or 0
     if at != len(body):
-        raise errors.ProtocolError(f"parcels of {at} bytes came in a body of {len(body)}")
+        raise errors.ProtocolError(f"the batch declares {at} bytes, but the body has {len(body)}")
     return parcels

@@ -35,7 +35,7 @@ MAX_LENGTH_DIGITS = 10
 def _decode_seconds(word: str) -> int:
     number = int(INT.decode(word.removeprefix("-")))
     if number >= 1 << 63:
-        raise errors.ProtocolError(f"{word[:40]!r} seconds are no time")
+        raise errors.ProtocolError(f"{word[:40]!r} is not a valid time in seconds")
     return -number if word.startswith("-") else number
 
 
@@ -43,7 +43,7 @@ SECONDS = Type("number, below 0 before 1970", str, _decode_seconds)
 RECORDS: dict[str, Verb] = table(
     Verb("FILE", (("name", NAME),), STORE, "a file follows: PARTs, then END"),
     Verb("SMALL", (("name", NAME),), STORE, "a small file; the body is all of it", MAX_SMALL),
-    Verb("FD", (("name", NAME),), STORE | LOCAL, "a file: the descriptor that comes along", takes_descriptor=True),
+    Verb("FD", (("name", NAME),), STORE | LOCAL, "a file: the passed descriptor", takes_descriptor=True),
     Verb("DIR", (("name", NAME),), STORE, "a directory follows: its entries, then END"),
     Verb("LINK", (("name", NAME),), STORE, "a symbolic link; the body is its target", 4096),
     Verb("PART", (), STORE, "the next bytes", MAX_PART),
@@ -119,7 +119,7 @@ def _split(line: bytes) -> list[str]:
 
 def _parse_length(word: str, limit: int, what: str) -> int:
     if not word.isdigit() or len(word) > MAX_LENGTH_DIGITS:
-        raise errors.ProtocolError(f"{what}: {word[:40]!r} is no length")
+        raise errors.ProtocolError(f"{what}: {word[:40]!r} is not a valid length")
     length = int(word)
     if length > limit:
         raise errors.TooBig(f"{what}: a body of {length} bytes, at most {limit}")
@@ -167,7 +167,7 @@ def parse_reply(line: bytes, max_body: int = MAX_BLOCK) -> Reply:
     if kind == "ERR" and words:
         raise errors.from_wire(words[0], unquote_to_bytes(" ".join(words[1:])).decode("utf-8", "replace"))
     if kind not in ("OK", "PART") or len(words) != 1:
-        raise errors.ProtocolError(f"{line[:40]!r} is no reply")
+        raise errors.ProtocolError(f"{line[:40]!r} is not a valid reply")
     return Reply(kind == "OK", _parse_length(words[0], max_body if kind == "OK" else MAX_PART, kind))
 
 
@@ -181,14 +181,14 @@ def parse_json(body: bytes, shape: type[J]) -> J:
     try:
         value = _DECODER.decode(body.decode("utf-8"))
     except (ValueError, RecursionError) as error:
-        raise errors.ProtocolError(f"a body is no JSON: {str(error)[:80]}") from None
+        raise errors.ProtocolError(f"a body is not JSON: {str(error)[:80]}") from None
     if not isinstance(value, shape):
-        raise errors.ProtocolError(f"a body is JSON, but no {shape.__name__}")
+        raise errors.ProtocolError(f"a body is JSON, but not a {shape.__name__}")
     return value
 
 
 def _refuse_constant(name: str) -> None:
-    raise ValueError(f"{name} is no number")
+    raise ValueError(f"{name} is not a number")
 
 
 def _finite(text: str) -> float:

@@ -12,7 +12,7 @@ class NotLeader(Exception):
     """The operation needs the leader, and this node is not leading or is transferring leadership."""
 
     def __init__(self, leader: str) -> None:
-        super().__init__(f"the clerk is {leader or 'not known'}")
+        super().__init__(f"the leader is {leader or 'not known'}")
         self.leader = leader
         """The leader's id; empty if it is unknown."""
 

@@ -130,7 +130,7 @@ def from_wire(data: bytes) -> Message:
             raise ValueError("bytes after the message")
         return kind(**values)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
-        raise errors.ProtocolError(f"no message of a keeper: {ascii(str(error))[:80]}") from None
+        raise errors.ProtocolError(f"invalid Raft message: {ascii(str(error))[:80]}") from None
 
 
 def level_from_wire(value: Any) -> AppliedState:
@@ -152,22 +152,22 @@ def level_from_wire(value: Any) -> AppliedState:
 def _entries(rows: Any, hashes: Any, before: Position, bodies: bytes) -> tuple[LogEntry, ...]:
     entries, start, term = [], 0, before.term
     if type(rows) is not list or len(rows) > MAX_ENTRIES:
-        raise ValueError("the entries are no list, or too many")
+        raise ValueError("the entries are not a list, or too many")
     hashed = zip(rows, [0] * len(rows) if hashes is None else map(_number, hashes), strict=True)
     for seq, ((entry_term, size, *voters), hash) in enumerate(hashed, before.seq + 1):
         if _number(entry_term) < term or _number(size) > MAX_BODY_BYTES or len(voters) > 1:
-            raise ValueError("an entry cannot be so")
+            raise ValueError("invalid entry")
         term = entry_term
         entries.append(LogEntry(seq, term, bodies[start : start + size], _voters(voters[0]) if voters else None, hash))
         start += size
     if start != len(bodies):
-        raise ValueError("the bodies have another size")
+        raise ValueError("the bodies have the wrong size")
     return tuple(entries)
 
 
 def _number(value: Any) -> int:
     if type(value) is not int or not 0 <= value <= MAX_SEQ:
-        raise ValueError("a number is none, or too large")
+        raise ValueError("a number is invalid or too large")
     return value
 
 
@@ -184,15 +184,15 @@ def _truth(value: Any) -> bool:
 
 def _time(value: Any) -> float:
     if type(value) not in (int, float) or not 0 <= value <= MAX_SEQ:
-        raise ValueError("no time")
+        raise ValueError("invalid time")
     return float(value)
 
 
 def _voters(value: Any) -> tuple[str, ...]:
     if type(value) is not list or not 1 <= len(value) <= MAX_VOTERS or len(set(value)) < len(value):
-        raise ValueError("the keepers cannot be so")
+        raise ValueError("invalid voter list")
     if not all(is_keeper(id) for id in value):
-        raise ValueError("a keeper's id cannot be so")
+        raise ValueError("invalid voter id")
     return tuple(value)
 
 

@@ -99,7 +99,7 @@ class Member(NamedTuple):
     def from_wire(cls, value: object) -> Member:
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
-            raise errors.ProtocolError("a membership row is no object")
+            raise errors.ProtocolError("a membership row is not a JSON object")
         missing = [field for field in _REQUIRED if field not in value]
         if missing:
             raise errors.ProtocolError(f"a membership row lacks {', '.join(missing)}")
@@ -124,7 +124,7 @@ def news_from_wire(value: object, most: int = MAX_ROWS) -> tuple[Member, list[Me
     """Decode such a body into the sender's row and the other rows. Raises ProtocolError."""
     rows = value.get("rows") if isinstance(value, dict) else None
     if not isinstance(value, dict) or not isinstance(rows, list) or len(rows) > most:
-        raise errors.ProtocolError(f"membership news are a sender and a list of at most {most} rows")
+        raise errors.ProtocolError(f"membership gossip must be a sender and a list of at most {most} rows")
     return Member.from_wire(value.get("from")), [Member.from_wire(row) for row in rows]
 
 
