@@ -68,8 +68,8 @@ def _check(method: types.FunctionType, name: str, value: Any, allowed: list[Any]
         return
     *others, last = [_CALLED[one] for one in allowed if one in _CALLED]
     wanted = f"{', '.join(others)} or {last}" if others else last
-    hint = "; io.BytesIO makes a file of them" if typing.IO in allowed and isinstance(value, bytes) else ""
-    raise errors.UsageError(f"{method.__name__}: {name}: {wanted} is wanted, not {type(value).__name__}{hint}")
+    hint = "; wrap the bytes in io.BytesIO" if typing.IO in allowed and isinstance(value, bytes) else ""
+    raise errors.UsageError(f"{method.__name__}: {name}: expected {wanted}, not {type(value).__name__}{hint}")
 
 
 def _is_one(value: Any, wanted: Any) -> bool:

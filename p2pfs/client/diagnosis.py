@@ -67,9 +67,9 @@ def _of_clocks(nodes: Sequence[Facts]) -> Iterator[Finding]:
         off_s = ahead_s - middle
         if abs(off_s) > CLOCK_S:
             where = "ahead of" if off_s > 0 else "behind"
-            others = "those of most others" if len(known) > 2 else "the other's, if that is right"
+            others = "those of most others" if len(known) > 2 else "the other node's; either may be wrong"
             yield Finding(name, f"its clock is {format_duration(abs(off_s))} {where} {others}",
-                          "set up NTP there (`timedatectl set-ntp true`), and see that it runs on the other nodes")
+                          "set up NTP there (`timedatectl set-ntp true`), and check that it runs on the other nodes")
 
 
 def _of_settings(nodes: Sequence[Facts]) -> Iterator[Finding]:
@@ -82,7 +82,7 @@ def _of_settings(nodes: Sequence[Facts]) -> Iterator[Finding]:
             section, _, key = name.partition(".")
             said = "; ".join(f"{value or 'empty'} on {', '.join(sorted(names))}" for value, names in by_value.items())
             yield Finding("", f"[{section}] {key} differs: {said}",
-                          "write the same into the configuration of all nodes, and `systemctl reload p2pfs-node`")
+                          "set the same value on all nodes, and run `systemctl reload p2pfs-node`")
 
 
 def _of_ways(nodes: Sequence[Facts]) -> Iterator[Finding]:
@@ -105,59 +105,59 @@ def _of_versions(nodes: Sequence[Facts]) -> Iterator[Finding]:
         by_version[node.version or "unknown"].append(node.name)
     if len(by_version) > 1:
         said = "; ".join(f"{version} on {', '.join(sorted(names))}" for version, names in sorted(by_version.items()))
-        yield Finding("", f"versions differ: {said}", "they work together; upgrade the others when it suits", False)
+        yield Finding("", f"versions differ: {said}", "they are compatible; upgrade the older nodes later", False)
 
 
 def _of_one(node: Facts) -> Iterator[Finding]:
     if node.state == "dead":
-        yield Finding(node.name, "it is away", "run `p2pfs-cli doctor` on that machine, which says why; "
-                      "`p2pfs-cli forget` strikes one that is gone for good")
+        yield Finding(node.name, "it is dead", "run `p2pfs-cli doctor` on that machine for the cause; "
+                      "`p2pfs-cli forget` removes a permanently lost member")
     elif node.error:
-        yield Finding(node.name, f"it does not say how it is: {node.error}", "run `p2pfs-cli doctor` on that machine; "
+        yield Finding(node.name, f"it did not report its status: {node.error}", "run `p2pfs-cli doctor` on that host; "
                       "if the node answers there, open its port to the others")
     elif node.is_older:
-        yield Finding(node.name, "it is of an older version: its settings, limits and disk, and whom it reaches, "
-                      "cannot be known", "upgrade it, or look there by hand", False)
+        yield Finding(node.name, "it runs an older version: its settings, limits, disk and connectivity "
+                      "cannot be checked", "upgrade it, or check them manually", False)
     yield from _of_disk(node)
     yield from _of_limits(node)
 
 
 def _of_disk(node: Facts) -> Iterator[Finding]:
     if node.disk_fault:
-        yield Finding(node.name, f"its disk takes nothing: {node.disk_fault}",
-                      "look at `dmesg`; stop the node, mend and mount the disk, start the node")
+        yield Finding(node.name, f"its disk accepts no writes: {node.disk_fault}",
+                      "look at `dmesg`; stop the node, repair and mount the disk, start the node")
     elif node.write_s is not None and node.write_s >= SLOW_WRITE_S:
-        yield Finding(node.name, f"its disk takes {node.write_s:.1f} s to keep 4 KiB",
-                      "look at `dmesg`, `smartctl` and `iostat -x 1`: it fails, or somebody else keeps it busy")
+        yield Finding(node.name, f"its disk takes {node.write_s:.1f} s to sync 4 KiB",
+                      "look at `dmesg`, `smartctl` and `iostat -x 1`: the disk is failing or overloaded")
     if node.free_bytes is not None and node.stored_bytes is not None:
         whole = node.free_bytes + node.stored_bytes
         if node.free_bytes <= LOW_SHARE * whole:
             yield Finding(node.name, f"it is nearly full: {format_size(node.free_bytes)} are left",
                           "add a node, remove something, or raise [storage] max_size")
     if node.free_files is not None and node.free_files < LOW_INODES:
-        yield Finding(node.name, f"its disk has room for {node.free_files} more files (inodes), whatever their size",
+        yield Finding(node.name, f"its disk has only {node.free_files} free inodes",
                       "see `df -i`; remove files there, or move the node to a file system with more")
     if node.file_system in PASSING:
-        yield Finding(node.name, f"its data is on {node.file_system}, which may be gone with the next restart",
-                      "right for a trial; else put [node] data_dir on a disk", False)
+        yield Finding(node.name, f"its data is on {node.file_system}, which may not survive a restart",
+                      "unless this is a test, put [node] data_dir on a disk", False)
     if node.file_system in REMOTE:
-        yield Finding(node.name, f"its data is on {node.file_system}, a file system of another machine",
-                      "put [node] data_dir on a disk of its own: what is synced has to be on a disk")
+        yield Finding(node.name, f"its data is on {node.file_system}, a network file system",
+                      "put [node] data_dir on a local disk, so that synced writes are durable")
 
 
 def _of_limits(node: Facts) -> Iterator[Finding]:
     if node.max_open_files is not None:
         used = node.open_files or 0
         if node.max_open_files < LOW_FILES or used > (1 - LOW_SHARE) * node.max_open_files:
-            yield Finding(node.name, f"it may have {node.max_open_files} open files, and has {used}",
+            yield Finding(node.name, f"its limit is {node.max_open_files} open files, and it has {used}",
                           "raise LimitNOFILE in its unit (`ulimit -n` without systemd), and restart it")
     if node.connections is not None and node.max_connections is not None \
             and node.connections > (1 - LOW_SHARE) * node.max_connections:
         yield Finding(node.name, f"{node.connections} of {node.max_connections} connections are in use",
                       "raise [node] max_connections there, and restart it")
     if node.late_s is not None and node.late_s > LATE_S:
-        yield Finding(node.name, f"it comes to its work {format_duration(node.late_s)} late",
-                      "its machine is short of CPU or swaps: see `top` there; others may take the node for dead")
+        yield Finding(node.name, f"its event loop runs {format_duration(node.late_s)} late",
+                      "its machine is short of CPU or swaps: see `top` there; peers may declare the node dead")
     if node.available_bytes is not None and node.available_bytes < LOW_MEMORY_BYTES:
         yield Finding(node.name, f"its machine has {format_size(node.available_bytes)} of memory left",
-                      "see who uses it (`top`, M); [node] buffers is the node's part")
+                      "check memory use (`top`, M); [node] buffers sizes the node's buffers")

@@ -104,7 +104,7 @@ class Sha256:
         if self._ref.removeprefix("sha256:").lower() != found:
             raise errors.Corrupt(
                 f"{self._ref}: the catalog gives this SHA-256 to a file that has another one, {found}; "
-                "a member that told so is broken, or lies"
+                "the member that reported it is faulty or malicious"
             )
 
 
@@ -138,7 +138,7 @@ def check_target(target: str, kind: str, force: bool) -> None:
             raise errors.Refused(f"{target} exists; --force overwrites it")
     else:
         is_pair = kind == "directory" and stat.S_ISDIR(mode)
-        hint = "--update makes it equal" if is_pair else "--force overwrites files by files only"
+        hint = "--update synchronizes it" if is_pair else "--force only replaces a file with a file"
         raise errors.Refused(f"{target} exists; {hint}, or give another name")
 
 
@@ -150,7 +150,7 @@ def check_room(part: str, target: str, size_bytes: int) -> None:
         from p2pfs import units
 
         raise errors.NoSpace(
-            f"{target}: {units.format_size(size_bytes)} are to come, and {units.format_size(free)} are free there"
+            f"{target}: {units.format_size(size_bytes)} are needed, but {units.format_size(free)} are free there"
         )
 
 
@@ -166,7 +166,7 @@ def named_if_left(part: str) -> Iterator[None]:
         yield
     except BaseException as error:
         if os.path.lexists(part):
-            error.add_note(f"what came so far is in {part}: the same get goes on from there; else remove it")
+            error.add_note(f"the partial download is in {part}: rerun the same get to resume, or remove it")
         raise
 
 
@@ -197,13 +197,13 @@ def _open_part(path: str, mode: int) -> int:
                 fd = os.open(path, _PART, mode)
         except OSError as error:
             if error.errno in (errno.ELOOP, errno.EISDIR, errno.ENXIO):
-                raise errors.Refused(f"{path} is in the way and no part file; remove it") from None
+                raise errors.Refused(f"{path} is in the way and is not a part file; remove it") from None
             raise
         try:
             lock(fd, path)
             what = os.fstat(fd)
             if not stat.S_ISREG(what.st_mode) or what.st_uid != os.geteuid():
-                raise errors.Refused(f"{path} is in the way: no regular file of yours; remove it")
+                raise errors.Refused(f"{path} is in the way: not a regular file of yours; remove it")
             if what.st_nlink == 1 and is_at(fd, path):
                 return fd
             if is_at(fd, path):
@@ -264,7 +264,7 @@ def publish(part: str, target: str, force: bool) -> None:
             _rename_to_new(part, target)
     except OSError as error:
         if error.errno in (errno.EEXIST, errno.ENOTEMPTY, errno.ENOTDIR, errno.EISDIR):
-            raise errors.Refused(f"{target} came into being meanwhile; what was fetched waits in {part}") from None
+            raise errors.Refused(f"{target} was created meanwhile; the download is kept in {part}") from None
         raise
     sync_folder(os.path.dirname(target) or ".")
 

@@ -40,7 +40,7 @@ def _either(
     if not cluster:
         return given
     if given.node:
-        raise errors.UsageError(f"{names[0]} and {names[1]} name a node each; give one of them")
+        raise errors.UsageError(f"{names[0]} and {names[1]} both select a node; give only one")
     clusters = read().clusters
     if cluster not in clusters:
         from p2pfs import ini
@@ -49,5 +49,5 @@ def _either(
         raise errors.UsageError(f"{names[1]}: {settings_path()} has no [cluster {cluster}]{hint}")
     place = clusters[cluster]
     if not place.node:  # falling back to the next source would select another cluster
-        raise errors.ConfigError(f"{settings_path()}: [cluster {cluster}] says no node")
+        raise errors.ConfigError(f"{settings_path()}: [cluster {cluster}] does not set node")
     return NodeLocation(place.node, given.tls_dir or place.tls_dir)

@@ -22,7 +22,7 @@ R = TypeVar("R", bound=tuple[Any, ...])
 def parse(shape: type[R], row: object) -> R:
     """Convert a JSON object to a tuple from `answers` or `reports`. Raises ProtocolError if it does not match."""
     if not isinstance(row, dict):
-        raise errors.ProtocolError(f"{shape.__name__}: an object is wanted, not {str(row)[:40]!r}")
+        raise errors.ProtocolError(f"{shape.__name__}: expected an object, not {str(row)[:40]!r}")
     try:
         fields = ((name, convert) for name, convert in _converters(shape) if name in row or name in _required(shape))
         return shape(**{name: convert(row[name]) for name, convert in fields})
@@ -83,12 +83,12 @@ def _text(value: Any) -> Any:
     try:
         _checked(value, (str,)).encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise TypeError(f"{value[:40]!r} is no text: it has half of a character") from None
+        raise TypeError(f"{value[:40]!r} is not valid Unicode: it has half of a character") from None
     return value
 
 
 def _checked(value: Any, allowed: tuple[type, ...]) -> Any:
     # Use type(), not isinstance(): a bool is an int in Python but not in JSON.
     if type(value) not in allowed:
-        raise TypeError(f"{str(value)[:40]!r} is no {' or '.join(one.__name__ for one in allowed)}")
+        raise TypeError(f"{str(value)[:40]!r} is not {' or '.join(one.__name__ for one in allowed)}")
     return value

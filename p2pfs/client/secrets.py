@@ -64,7 +64,7 @@ class Secrets:
             path = self._key_file or self.settings.key_file
             if path is None:
                 raise errors.UsageError(
-                    "this takes a key file: name it with --key-file, or as key_file in client.ini; one is made by "
+                    "this requires a key file: name it with --key-file, or as key_file in client.ini; create one with "
                     "(umask 077; openssl rand -hex 32 > FILE)"
                 )
             self._secret = read_key_file(local_path(path))
@@ -74,12 +74,12 @@ class Secrets:
         """Return the passphrase. Raises UsageError if there is none."""
         given = self._passphrase() if callable(self._passphrase) else self._passphrase
         if not given or not isinstance(given, (str, bytes)):
-            raise errors.UsageError("this takes a passphrase: on a terminal, in a file, or in $P2PFS_PASSPHRASE")
+            raise errors.UsageError("this requires a passphrase: on a terminal, in a file, or in $P2PFS_PASSPHRASE")
         self._passphrase = given
         try:
             return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
         except UnicodeEncodeError:
-            raise errors.UsageError("the passphrase is no text: it has half of a character") from None
+            raise errors.UsageError("the passphrase is not valid Unicode: it has half of a character") from None
 
 
 def read_secret_file(path: str) -> bytes:
@@ -87,7 +87,7 @@ def read_secret_file(path: str) -> bytes:
     with local_errors(path), open(path, "rb", buffering=0) as file:
         found = os.fstat(file.fileno())
         if stat.S_ISDIR(found.st_mode) or found.st_mode & 0o077 or found.st_uid not in (os.geteuid(), 0):
-            raise errors.Refused(f"{path}: it is not yours alone; to make it so: chmod 600 {path}")
+            raise errors.Refused(f"{path}: it must be private to you; run chmod 600 {path}")
         data = b""
         while len(data) <= MAX_BYTES and (piece := file.read(MAX_BYTES + 1)):
             data += piece

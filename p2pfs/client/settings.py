@@ -58,7 +58,7 @@ def read_settings(path: str | None = None) -> Settings:
         # A dangling symlink (to an unmounted volume, say) is an error: the missing file may require encryption.
         for way in (path, os.path.dirname(path), os.path.dirname(os.path.dirname(path))):
             if os.path.islink(way) and not os.path.exists(way):
-                raise errors.ConfigError(f"{path}: {way} is a symbolic link that leads nowhere") from None
+                raise errors.ConfigError(f"{path}: {way} is a dangling symbolic link") from None
         return Settings()
     except OSError as error:
         raise errors.ConfigError(f"{path}: {error.strerror}") from None

@@ -177,7 +177,7 @@ def _address(least_port: int) -> Callable[[str], str]:
         match = re.fullmatch(r"(\[[0-9A-Fa-f:.]{2,45}\]|[A-Za-z0-9_.-]{1,253}):([0-9]{1,5})", text)
         is_good = match is not None and least_port <= int(match[2]) <= 65535
         if match is None or not is_good or (match[1][0] == "[" and not _is_ip(match[1].strip("[]"))):
-            raise errors.UsageError(f"{text[:80]!r} is no address; allowed: {allowed}")
+            raise errors.UsageError(f"{text[:80]!r} is not an address; allowed: {allowed}")
         return f"{match[1]}:{int(match[2])}"
 
     return parse
@@ -204,7 +204,7 @@ def _parse_network(text: str) -> str:
     try:
         network = ipaddress.ip_network(text)
     except ValueError:
-        raise errors.UsageError(f"{text[:80]!r} is no network; allowed: {NETWORKS_ALLOWED}") from None
+        raise errors.UsageError(f"{text[:80]!r} is not a network; allowed: {NETWORKS_ALLOWED}") from None
     if not network.prefixlen:
         raise errors.UsageError(f"{text} would trust every client; allowed: {NETWORKS_ALLOWED}")
     return str(network)
@@ -212,7 +212,7 @@ def _parse_network(text: str) -> str:
 
 def _parse_path(text: str) -> Path:
     if not text or "\0" in text or "\n" in text:
-        raise errors.UsageError(f"{text[:80]!r} is no path; allowed: {PATH_ALLOWED}")
+        raise errors.UsageError(f"{text[:80]!r} is not a path; allowed: {PATH_ALLOWED}")
     return Path(ini.read_path(text))
 
 
@@ -226,11 +226,11 @@ def _parse_mode(text: str) -> int:
 def _parse_secret(text: str) -> Secret:
     # The message must not quote the text: even an invalid secret is secret.
     if 0 < len(text) < SECRET_LEAST or not text.isprintable() or " " in text:
-        raise errors.UsageError(f"that is no secret; allowed: {SECRET_ALLOWED}")
+        raise errors.UsageError(f"invalid secret; allowed: {SECRET_ALLOWED}")
     return Secret(text)
 
 
-PATH_ALLOWED = "a path; ~ is the home, a relative one starts at the directory that the node was started in"
+PATH_ALLOWED = "a path; ~ is the home directory, and relative paths start at the node's working directory"
 NETWORKS_ALLOWED = "IP addresses or networks such as 10.0.0.0/24, separated by commas or spaces; or empty"
 MODE_ALLOWED = "an octal file mode that lets the owner read and write, such as 0600 or 0660"
 SECRET_ALLOWED = f"{SECRET_LEAST} or more characters without spaces; p2pfs-node --new-secret makes one"

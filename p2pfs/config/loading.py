@@ -83,7 +83,7 @@ def overruled(path: str, overrides: Iterable[str] = (), environ: Mapping[str, st
         )
         if values[0] not in (default, values[1]):
             shown = [row.kind.show(value) for value in values]
-            lines.append(f"{written.place}: {name} = {shown[0]} does not hold: {holds.place} says {shown[1]}")
+            lines.append(f"{written.place}: {name} = {shown[0]} is overridden: {holds.place} sets {shown[1]}")
     return sorted(lines)
 
 
@@ -160,8 +160,8 @@ def _check_together(config: Config, settings: Mapping[str, Setting]) -> None:
 
     if cluster.write_quorum > cluster.replicas:
         refuse("cluster.write_quorum", (
-            f"cluster.write_quorum = {cluster.write_quorum} asks for more copies than "
-            f"cluster.replicas = {cluster.replicas} makes; write write_quorum = {cluster.replicas}, or more replicas"
+            f"cluster.write_quorum = {cluster.write_quorum} is greater than "
+            f"cluster.replicas = {cluster.replicas}; set write_quorum = {cluster.replicas}, or more replicas"
         ))
     if repair.probe_timeout > repair.probe_interval:
         refuse("repair.probe_timeout", "repair.probe_timeout must not be longer than repair.probe_interval")
@@ -177,16 +177,16 @@ def _check_together(config: Config, settings: Mapping[str, Setting]) -> None:
     if not has_secret and missing:
         how = "set cluster.secret_file (p2pfs-node --new-secret makes a secret), or tls_cert, tls_key and tls_ca"
         if not kinds.is_loopback(node.listen):
-            refuse("node.listen", f"node.listen = {node.listen} lets other machines in without proof: {how}")
+            refuse("node.listen", f"node.listen = {node.listen} admits other machines without authentication: {how}")
         if cluster.seeds:
-            refuse("cluster.seeds", f"cluster.seeds need a way to prove who belongs to the cluster: {how}")
+            refuse("cluster.seeds", f"cluster.seeds requires authentication: {how}")
     if kinds.is_wildcard(node.listen) and not node.advertise:
         refuse("node.listen", (
             f"node.listen = {node.listen} is every interface: set node.advertise to the address that the other "
             "nodes can reach"
         ))
     if node.advertise and kinds.is_wildcard(node.advertise):
-        refuse("node.advertise", f"node.advertise = {node.advertise} is no address that anybody can connect to")
+        refuse("node.advertise", f"node.advertise = {node.advertise} is not an address that peers can connect to")
     gateway = config.gateway
     if (gateway.tls_cert is None) != (gateway.tls_key is None):
         given, lacks = ("tls_key", "tls_cert") if gateway.tls_cert is None else ("tls_cert", "tls_key")

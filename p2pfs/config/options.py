@@ -54,31 +54,31 @@ def _option(kind: Kind[T], default: str | HostDefault, help: str, reloadable: bo
 
 @dataclass(frozen=True)
 class Node:
-    """This node: what it is called, where it keeps its data and what it may use."""
+    """This node's identity, addresses, data directory and resource limits."""
 
     name: str = _option(
         kinds.word(NAME_ALLOWED, NAME), HostDefault("(the host's name)", _host_name),
-        "What people call this node, in `peers` and in logs. It should differ from the other nodes' names.",
+        "The name shown in `peers` and in logs. It should be unique in the cluster.",
     )
     data_dir: Path = _option(
         kinds.PATH, HostDefault("$XDG_DATA_HOME/p2pfs, else ~/.local/share/p2pfs", default_data_dir),
-        """The directory that holds blocks, catalog, identity and control socket. One node at a time may use it, and
-        fills the disk that it is on.""",
+        """The directory for blocks, catalog, identity and control socket. Only one node at a time may use it. By
+        default the node can fill its disk.""",
     )
     id: str = _option(
         kinds.word("a node's id, as `peers` prints it, or empty", "([0-9A-Za-z._-]{1,128})?"), "",
-        """The node whose data is in data_dir; `init` and `join` write it down. Where its data is not found, because the
-        disk is not mounted, say, the node does not start. Empty: any node's, or a new one's.""",
+        """The ID of the node that owns data_dir, written by `init` and `join`. The node refuses to start if its data is
+        missing, as on an unmounted disk. Empty: use any node's data, or create a new node.""",
     )
     listen: str = _option(
         kinds.LISTEN, "127.0.0.1:4801",
-        """Where other nodes and remote clients connect to. Anything but loopback needs a cluster secret or tls_cert,
+        """The address for other nodes and remote clients. Anything but loopback needs a cluster secret or tls_cert,
         tls_key and tls_ca. 0.0.0.0 or [::] is every interface; then set `advertise` too.""",
     )
     advertise: str = _option(
         kinds.OPTIONAL_ADDRESS, "",
-        """Where the others reach this node, if that is not the listen address: behind a NAT or a forwarded port, or
-        when it listens on every interface.""",
+        """The address that other nodes connect to, if it differs from `listen`: behind a NAT or a forwarded port, or
+        when listening on every interface.""",
     )
     control: Path | None = _option(
         kinds.OPTIONAL_PATH, "",
@@ -86,28 +86,28 @@ class Node:
     )
     control_mode: int = _option(
         kinds.MODE, "0600",
-        "File mode of the control socket: who may open it may use the node. 0660 lets the socket's group in.",
+        "File mode of the control socket. Anyone who can open it can use the node. 0660 admits the socket's group.",
     )
     control_rights: str = _option(
         kinds.choice("read", "store", "admin"), "admin",
-        """What others than the node's own user and root may do at the control socket. read: see what is stored, and how
-        the cluster is; store: add to it, too; admin: everything, removing what others stored among it.""",
+        """Control socket permissions for users other than root and the node's own. read: read data and cluster status;
+        store: also add data; admin: everything, including removing others' data.""",
         reloadable=True,
     )
     zone: str = _option(
         kinds.word(NAME_ALLOWED + ", or empty", f"({NAME})?"), "",
-        """What fails together with this node: a rack, a room, a site. Copies go to as many different zones as there
-        are. Empty: all nodes at the same address. Name it on all nodes or on none.""",
+        """This node's failure domain, such as a rack or a site. Replicas are spread over as many zones as possible.
+        Empty: nodes at the same address form a zone. Set it on all nodes or on none.""",
     )
     capacity: float = _option(
         kinds.number(0.01, 10000), "1.0",
-        """This node's share of the data: one with 2.0 gets up to twice as much as one with 1.0, but no block twice.
-        Terabytes of disk make a good number.""",
+        """This node's placement weight: 2.0 gets up to twice as much data as 1.0, but no block twice. The disk size in
+        terabytes is a good value.""",
     )
     buffers: int = _option(
         kinds.size("16MiB"), "64MiB",
-        """Memory for blocks in flight. More lets more transfers run at once; requests wait when it is used up. The
-        process needs about 60 MiB beside it.""",
+        """Memory for blocks in flight. More allows more concurrent transfers; requests wait when it is exhausted. It
+        does not limit the rest of the process's memory.""",
     )
     # On two cores, 4, 8 and 16 threads perform alike; 3 are a tenth slower.
     disk_threads: int = _option(
@@ -117,56 +117,56 @@ class Node:
     )
     max_connections: int = _option(
         kinds.integer(8, 100_000), "512",
-        """Connections of nodes and clients together; one more is refused. It is 15 for each member where that is more:
-        each keeps up to 7, up to 15 if it is over 17 ms away.""",
+        """The limit on node and client connections together. It is raised to 15 per member if that is more: each member
+        opens up to 7, or 15 if its latency is over 17 ms.""",
     )
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """What all nodes of one cluster have in common, and how this node finds the others."""
+    """Settings shared by all nodes, and peer discovery."""
 
     secret: Secret = _option(
         kinds.SECRET, "",
-        """What makes nodes members of one cluster: who knows it can read, store and remove everything. All nodes have
-        the same one. Better in secret_file: with the secret in it, this file must be readable by its owner only.""",
+        """The shared secret that authenticates members. Anyone who knows it can read, store and remove everything.
+        Prefer secret_file: with the secret in it, this file must be readable by its owner only.""",
         reloadable=True,
     )
     secret_file: Path | None = _option(
         kinds.OPTIONAL_PATH, "",
-        """File with the secret in its first line, readable by its owner only. Further lines are other secrets that are
-        accepted too, while you replace it (docs/SECURITY.md).""",
+        """A file with the secret on its first line, readable by its owner only. Secrets on further lines are also
+        accepted, for rotation (docs/SECURITY.md).""",
         reloadable=True,
     )
     seeds: tuple[str, ...] = _option(
         kinds.ADDRESSES, "",
-        """Nodes to ask for the others, at the start and while somebody is away. One that answers is enough. Empty on
-        the first node.""",
+        """Nodes contacted to discover the cluster, at startup and while a member is dead. One reachable seed is enough.
+        Empty on the first node.""",
         reloadable=True,
     )
     replicas: int = _option(
         kinds.integer(1, 16), "3",
-        """Copies of every block, on as many nodes; `store --replicas` overrides it for one file. A cluster with fewer
-        members keeps as many copies as it has members. Use the same on all nodes.""",
+        """The replication factor; `store --replicas` overrides it for one file. A cluster with fewer members keeps one
+        replica on each. Use the same on all nodes.""",
         reloadable=True,
     )
     write_quorum: int = _option(
         kinds.integer(1, 16), "2",
-        """The fewest copies on disk with which a store is acknowledged. It tries for all `replicas`, and settles for
-        this many when nodes fail. What is acknowledged survives the loss of one disk less than this at once. Not set,
-        it is 1 where `replicas` is.""",
+        """The minimum number of replicas on disk before a write is acknowledged, if failures prevent writing all of
+        them. Acknowledged data survives the loss of write_quorum - 1 disks at once. If unset, it is 1 when `replicas`
+        is 1.""",
         reloadable=True,
     )
     tombstone_life: float = _option(
         kinds.duration("1m", "3650d"), "90d",
-        """How long it is remembered that a pin was removed. A node that was away for longer gives up what it knew
-        instead of bringing removed pins back. Use the same on all nodes.""",
+        """How long the tombstone of a removed pin is kept. A node that was offline for longer discards its stale
+        records so that removed pins do not return. Use the same on all nodes.""",
         reloadable=True,
     )
     tls_cert: Path | None = _option(
         kinds.OPTIONAL_PATH, "",
-        """With a certificate authority of your own instead of a secret: this node's certificate (PEM, its chain after
-        it). Goes with tls_key and tls_ca.""",
+        """This node's certificate (PEM, followed by its chain), to use your own certificate authority instead of a
+        secret. Requires tls_key and tls_ca.""",
         reloadable=True,
     )
     tls_key: Path | None = _option(
@@ -175,55 +175,55 @@ class Cluster:
     )
     tls_ca: Path | None = _option(
         kinds.OPTIONAL_PATH, "",
-        """The authority's certificates (PEM). Who has one from it is a member, unless it is a client's: use an
-        authority that serves nothing else.""",
+        """The CA certificates (PEM). Any certificate from this CA grants membership, except a client certificate, so
+        use a dedicated CA.""",
         reloadable=True,
     )
 
 
 @dataclass(frozen=True)
 class Storage:
-    """How files become blocks, and how much of the disk may be used."""
+    """Chunking, hashing and disk usage."""
 
     hash: str = _option(
         kinds.choice("sha2-256", "blake3"), "sha2-256",
-        """What new blocks are named by. sha2-256 gives the CIDs that other IPFS tools give; blake3 is several times
+        """The hash function for new blocks. sha2-256 gives the same CIDs as other IPFS tools; blake3 is several times
         faster.""",
         reloadable=True,
     )
     chunker: str = _option(
         kinds.choice("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"), "fixed-1MiB",
-        """How new files are cut into blocks. fixed-1MiB is the IPFS profile unixfs-v1-2025, fixed-256KiB what older
-        IPFS tools do. The others cut by content, so that versions of a file share blocks though something was inserted:
+        """How new files are split into blocks. fixed-1MiB is the IPFS profile unixfs-v1-2025; fixed-256KiB matches
+        older IPFS tools. The others are content-defined, so versions of a file share blocks even after insertions:
         docs/DEDUPLICATION.md.""",
         reloadable=True,
     )
     max_size: int = _option(
         kinds.size("0"), "0",
-        "Bytes of blocks that this node keeps at most. 0: no limit but the disk and reserve_free.",
+        "The maximum total size of this node's blocks. 0: limited only by the disk and reserve_free.",
         reloadable=True,
     )
     reserve_free: int = _option(
         kinds.size("0"), "256MiB",
-        "Bytes of the disk that blocks leave free for others and for the catalog.",
+        "Disk space kept free for the catalog and other programs.",
         reloadable=True,
     )
     page_cache: str = _option(
         kinds.choice("reread", "always"), "reread",
-        """When large blocks go through the kernel's page cache. reread: once somebody reads them for the second time,
-        else by direct I/O, which takes less CPU time. always: for Btrfs with compression, for slow disks whose new
-        files are read at once, and where transparent huge pages are off.""",
+        """When large blocks use the kernel's page cache. reread: from the second read on; otherwise direct I/O, which
+        takes less CPU time. always: for Btrfs with compression, for slow disks whose new files are read immediately,
+        and where transparent huge pages are off.""",
     )
     max_pins: int = _option(
         kinds.integer(1, 1_000_000_000), "2000000",
-        """Records in the catalog at most, pins and what is remembered of removed ones: 1.2 GB of disk for a million. A
-        full catalog takes no new pins; removing goes on. The same on all nodes.""",
+        """The maximum number of catalog records, pins and tombstones together; a million take 1.2 GB of disk. A full
+        catalog rejects new pins but allows removals. Use the same on all nodes.""",
         reloadable=True,
     )
     gc_grace: float = _option(
         kinds.duration("0s", "365d"), "24h",
-        """Blocks that no pin wants are kept for so long after they were last stored, and after the pin was removed:
-        until then `p2pfs-cli restore` can undo `rm`.""",
+        """How long unreferenced blocks are kept after they were last stored and after their pin was removed. Until then
+        `p2pfs-cli restore` can undo `rm`.""",
         reloadable=True,
     )
     scrub_period: float = _option(
@@ -235,43 +235,43 @@ class Storage:
 
 @dataclass(frozen=True)
 class Repair:
-    """How soon a lost node is noticed, and how often nodes compare what they know."""
+    """Failure detection, repair and anti-entropy."""
 
     probe_interval: float = _option(
         kinds.duration("50ms", "1m"), "500ms",
-        """One other member is probed this often. Shorter finds a dead one sooner and costs more packets; use the same
-        timings on all nodes.""",
+        """The time between probes, each of one member. A shorter one detects failures sooner but sends more packets.
+        Use the same timings on all nodes.""",
     )
     probe_timeout: float = _option(
         kinds.duration("50ms", "1m"), "500ms",
-        """A member that does not answer a probe for so long is probed through others, and then suspected. Above the
-        round trip to the furthest node, and not above probe_interval.""",
+        """After this timeout a member is probed indirectly, and then suspected. Set it above the round-trip time to the
+        furthest node, and not above probe_interval.""",
     )
     suspicion_min: float = _option(
         kinds.duration("100ms", "1h"), "2200ms",
-        """A suspected member has at least so long to refute before it counts as dead; longer in large clusters, and
-        while few others suspect it.""",
+        """The minimum time before a suspected member is declared dead. It is longer in large clusters, and while few
+        members confirm the suspicion.""",
     )
     out_after: float = _option(
         kinds.duration("1s", "365d"), "10m",
-        """A member that is dead for so long loses its shards to the next ones in rank. Longer than a reboot, or every
-        reboot moves data.""",
+        """How long a member can be dead before its shards move to the next members by rank. Set it longer than a reboot
+        takes, or every reboot moves data.""",
         reloadable=True,
     )
     rate: int = _option(
         kinds.size("64KiB"), "64MiB",
-        "Bytes a second that this node fetches at most to repair and to take over shards.",
+        "This node's download limit for repair and rebalancing, in bytes per second.",
         reloadable=True,
     )
     audit_interval: float = _option(
         kinds.duration("1s", "30d"), "1h",
-        "How often the whole catalog is compared with this node's disk, unless something calls for it sooner.",
+        "How often the whole catalog is compared with this node's disk. Events can trigger an audit sooner.",
         reloadable=True,
     )
     sync_interval: float = _option(
         kinds.duration("100ms", "1h"), "10s",
-        """How often the catalog is compared with a random member's, to find what was missed; new pins are sent at
-        once.""",
+        """How often catalog anti-entropy runs with a random member, to find missed updates. New pins are sent
+        immediately.""",
     )
     push_pull_interval: float = _option(
         kinds.duration("100ms", "1h"), "30s",
@@ -281,30 +281,29 @@ class Repair:
 
 @dataclass(frozen=True)
 class Gateway:
-    """The HTTP door of this node: dashboard, IPFS gateway, API and metrics, for browsers, curl and Prometheus."""
+    """The HTTP gateway: dashboard, IPFS gateway, API and metrics."""
 
     listen: str = _option(
         kinds.OPTIONAL_LISTEN, "127.0.0.1:4880",
-        """Where browsers and programs connect by HTTP. Empty: nowhere. Beyond loopback a certificate is wise: tokens
-        travel with each request.""",
+        """The address of the HTTP gateway. Empty: disabled. Beyond loopback, set tls_cert, because requests carry
+        tokens.""",
         reloadable=True,
     )
     anonymous: str = _option(
         kinds.choice("none", "read"), "none",
-        """What those may do who come without a token. none: ask whether the node is well, and for its metrics; read:
-        see all that is stored, too.""",
+        "Permissions without a token. none: only health checks and metrics; read: also read all stored data.",
         reloadable=True,
     )
     names: str = _option(
         kinds.word("names such as files.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
-        """What people call this door besides addresses and names of the local network. Only who comes without a token
-        needs it: any other name may be that of a page that points here to read along.""",
+        """Host names accepted for requests without a token, besides IP addresses and local network names. Other names
+        are refused to prevent DNS rebinding.""",
         reloadable=True,
     )
     tls_cert: Path | None = _option(
         kinds.OPTIONAL_PATH, "",
-        """With it the door speaks HTTPS only: a certificate (PEM, its chain after it) that browsers accept. Goes with
-        tls_key.""",
+        """A certificate (PEM, followed by its chain) that browsers accept. If set, the gateway serves only HTTPS.
+        Requires tls_key.""",
         reloadable=True,
     )
     tls_key: Path | None = _option(
@@ -321,28 +320,28 @@ class Gateway:
 
 @dataclass(frozen=True)
 class S3:
-    """The S3 door of this node, for programs that keep their files in buckets. docs/S3.md"""
+    """The S3 gateway. See docs/S3.md."""
 
     listen: str = _option(
         kinds.OPTIONAL_LISTEN, "127.0.0.1:4881",
-        """Where S3 clients connect; HTTPS if [gateway] has a certificate. Empty: nowhere. Nobody gets in without an
-        access key: p2pfs-cli s3 key new.""",
+        """The address of the S3 gateway; HTTPS if [gateway] has a certificate. Empty: disabled. To create an access
+        key: p2pfs-cli s3 key new.""",
         reloadable=True,
     )
     domains: str = _option(
         kinds.word("names such as s3.example.org, with a space between two; or empty", "([a-z0-9. -]+)?"), "",
-        "Names below which a bucket is a host: BUCKET.s3.example.org. Every bucket is at its path, too.",
+        "Domains for virtual-hosted-style requests: BUCKET.s3.example.org. Path-style requests always work.",
         reloadable=True,
     )
 
 
 @dataclass(frozen=True)
 class Log:
-    """What the node says on standard error."""
+    """Logging to standard error."""
 
     level: str = _option(
         kinds.choice("debug", "info", "warning", "error", warn="warning", err="error"), "info",
-        "The least important messages that are written.",
+        "The minimum severity that is logged.",
         reloadable=True,
     )
     format: str = _option(

@@ -21,12 +21,12 @@ HEAD = """\
 # p2pfs node configuration: every option with its meaning and its value.
 #
 #   p2pfs-node -c FILE                      start a node with it
-#   p2pfs-node -c FILE --check-config       say whether it can be used
+#   p2pfs-node -c FILE --check-config       validate it
 #   p2pfs-node -c FILE -o section.key=VALUE start with another value; environment: P2PFS_SECTION_KEY=VALUE
 #
-# Durations: 500ms, 10s, 10m, 24h, 30d. Sizes: 4096, 64KiB, 2GiB, 1GB. A list may go on in indented lines.
-# Comments stand on lines of their own. In a path ~ is the home; variables are not replaced.
-# What changes on SIGHUP needs no restart: edit, then `systemctl reload p2pfs-node` or kill -HUP.
+# Durations: 500ms, 10s, 10m, 24h, 30d. Sizes: 4096, 64KiB, 2GiB, 1GB. A list may continue on indented lines.
+# Comments must be on their own lines. In a path ~ is the home directory; variables are not expanded.
+# Options that change on SIGHUP need no restart: edit, then `systemctl reload p2pfs-node` or kill -HUP.
 """
 
 
@@ -92,14 +92,14 @@ def _markdown() -> Iterator[str]:
     yield (
         "A node takes each option from the first of these that sets it: `-o section.key=value` on its command line, "
         "the environment variable `P2PFS_SECTION_KEY`, the file given with `-c`, the default. "
-        "`p2pfs-node -c FILE --print-config` prints what it comes to, `--check-config` only checks it. "
+        "`p2pfs-node -c FILE --print-config` prints the effective configuration, `--check-config` only checks it. "
         "Headings show the defaults. Options marked with ↻ change on SIGHUP; the others need a restart."
     )
     yield (
         f"A size is {units.SIZE_ALLOWED}. A duration is {units.DURATION_ALLOWED}. "
         f"In a path {kinds.PATH_ALLOWED.partition('; ')[2]}. "
         "HOST may be an IPv6 address in brackets. With port 0 in `listen` the system chooses one. "
-        "What is empty by default may stay so."
+        "Options with an empty default are optional."
     )
     for section, cls in SECTIONS.items():
         yield f"## [{section}]"

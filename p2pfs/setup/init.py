@@ -24,7 +24,7 @@ def init(path: str, options: list[str]) -> list[str]:
         token, _ = Invitations(config.node.data_dir).invite(address, identity.clusters[0], LASTS_S, is_once=False)
     where = f"-c {site.file} " if is_of_service(site.file) else ""
     lines += ["", "Then, within an hour, on each machine that is to join:", f"  p2pfs-node join {where}{token}"]
-    lines += ["p2pfs-cli invite prints another token at any time. Who has one can join: until then it is a secret."]
+    lines += ["p2pfs-cli invite prints another token at any time. Keep tokens secret: anyone who has one can join."]
     if is_loopback(address):
         lines += [f"{address} can be reached from this machine only; for others, begin with --listen=HOST:PORT."]
     return lines

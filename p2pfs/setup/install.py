@@ -19,16 +19,16 @@ from p2pfs.setup.service import CONFIG_DIR, DATA_DIR, UNIT, USER
 from p2pfs.store.datadir import disk_error
 
 USAGE = """\
-p2pfs-node install: put service, man pages and completion where the system looks for them, and both commands on the
-PATH. What is there already is renewed.
+p2pfs-node install: install the service, man pages and shell completion, and put both commands on the
+PATH. Existing files are replaced.
 
 Usage:
   p2pfs-node install [--user] [--dry-run] [--remove]
 
 Options:
-  --user     for you alone, below your home; without it for all users of the machine, which takes root
-  --dry-run  say what would be done, and do nothing
-  --remove   take all of it away again, and stop the service; configuration and data stay
+  --user     install in your home directory; the default is system-wide, which requires root
+  --dry-run  only print what would be done
+  --remove   uninstall, and stop the service; configuration and data stay
   -h --help  this text
 """
 WAIT_S = 60.0
@@ -38,15 +38,15 @@ STAYS = {
 }
 NEXT = {
     False: f"""
-Make the node, and start it:
+Create the node, and start it:
   p2pfs-node init -c {CONFIG_DIR}/node.ini --listen=HOST:4801       or: join -c {CONFIG_DIR}/node.ini TOKEN
   systemctl enable --now {UNIT}
-Who may use it joins its group: usermod --append --groups {USER} NAME""",
+To give a user access: usermod --append --groups {USER} NAME""",
     True: f"""
-Make the node, and start it:
+Create the node, and start it:
   p2pfs-node init -c ~/.config/p2pfs/node.ini       or: join -c ~/.config/p2pfs/node.ini TOKEN
   systemctl --user enable --now {UNIT}
-It ends when you log out, unless: loginctl enable-linger""",
+It stops when you log out, unless you run: loginctl enable-linger""",
 }
 
 
@@ -61,10 +61,10 @@ def install(argv: list[str]) -> Iterator[str]:
     try:
         given = docopt.docopt(USAGE, ["install", *argv])
     except docopt.DocoptExit as error:
-        raise errors.UsageError(f"no such use\n{error.usage.strip()}") from None
+        raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}") from None
     is_mine, is_dry = given["--user"], given["--dry-run"]
     if os.geteuid() != 0 and not is_mine and not is_dry:
-        raise errors.Refused("this takes root; --user installs it for you alone")
+        raise errors.Refused("this requires root; --user installs it for you alone")
     files = system_files.files(Path(os.path.realpath(sys.argv[0])).parent, is_mine)
     if not is_mine and not given["--remove"]:
         system_files.see_python()

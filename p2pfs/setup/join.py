@@ -30,7 +30,7 @@ def join(text: str, path: str, options: list[str], now: Callable[[], float] = ti
     site = Site(path, [f"{LISTEN}={_listen(token)}", *options])
     if is_there(site.secret_file):
         raise errors.Refused(
-            f"{site.secret_file} is there already: is this machine a member? Move it away, or name a file in another "
+            f"{site.secret_file} already exists: is this machine a member? Move it away, or name a file in another "
             "folder with -c"
         )
     with site.held():

@@ -56,7 +56,7 @@ def ask(token: InvitationToken, name: str) -> Welcome:
         welcome = parse_welcome(connection.request("JOIN", wire.VERSION, name))
     found = [certificates.derive_authority(secret).fingerprint[:CLUSTER_DIGITS] for secret in welcome.secrets]
     if token.cluster not in found:
-        raise errors.IdentityRefused(f"{token.address} is of another cluster than the invitation names")
+        raise errors.IdentityRefused(f"{token.address} belongs to a different cluster than the invitation")
     return welcome
 
 

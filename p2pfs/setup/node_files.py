@@ -37,7 +37,7 @@ class Site:
         self.secret_file = self.file.parent / SECRET_FILE
         if is_there(self.file):
             raise errors.Refused(
-                f"{path} is there already: p2pfs-node -c {shlex.quote(path)} starts its node; for another node, "
+                f"{path} already exists: p2pfs-node -c {shlex.quote(path)} starts its node; for another node, "
                 "name another file in another folder with -c"
             )
         for option in self.options:
@@ -98,11 +98,11 @@ class Site:
         width = max(len(str(path)) for path in (self.file, self.secret_file, config.node.data_dir)) + 2
         lines = [
             f"  {self.file!s:<{width}}configuration, every option explained",
-            f"  {self.secret_file!s:<{width}}the cluster's secret: who can read it is a member",
+            f"  {self.secret_file!s:<{width}}the cluster's secret: anyone who can read it can join",
             f"  {config.node.data_dir!s:<{width}}data, and this node's identity",
         ]
         if os.geteuid() == 0:
-            lines += ["All of it is root's: give it to the user that the node will run as (chown -R)."]
+            lines += ["These files belong to root: give them to the user that the node will run as (chown -R)."]
         start = f"p2pfs-node -c {shlex.quote(self.path)}"
         return [*lines, "", "Start it:", f"  {f'systemctl enable --now {UNIT}' if is_of_service(self.file) else start}"]
 

@@ -52,12 +52,12 @@ def take_wanted(environ: MutableMapping[str, str]) -> Wanted:
     ]
     access_key, secret_key = next(filter(any, pairs), ["", ""])
     if bool(access_key) != bool(secret_key):
-        raise errors.ConfigError("P2PFS_S3_ACCESS_KEY and P2PFS_S3_SECRET_KEY are given together, or none of them")
+        raise errors.ConfigError("P2PFS_S3_ACCESS_KEY and P2PFS_S3_SECRET_KEY must be set together")
     buckets = tuple(environ.pop("P2PFS_S3_BUCKETS", "").replace(",", " ").split())
     for name in buckets:
         if not may_be_bucket(name):
             raise errors.ConfigError(
-                f"P2PFS_S3_BUCKETS: {name[:80]!r} is no bucket's name: 3 to 63 small letters, digits, hyphens and dots"
+                f"P2PFS_S3_BUCKETS: {name[:80]!r} is not a bucket name: 3 to 63 of a-z, 0-9, hyphens and dots"
             )
     return Wanted(access_key, secret_key, buckets)
 
@@ -107,5 +107,5 @@ def greeting(url: str, key: Key, is_terminal: bool) -> str:
     if key.is_news or is_terminal:
         lines.append(f"AWS_SECRET_ACCESS_KEY={key.secret_key}")
     else:
-        lines.append("# the secret is what it was; p2pfs-cli s3 key new makes another key")
+        lines.append("# the secret is unchanged; p2pfs-cli s3 key new makes another key")
     return "\n".join(lines) + "\n"

@@ -49,7 +49,7 @@ def see_python() -> None:
     """Raise Refused if this Python is hidden from the service, as those of pyenv and uv in a home directory are."""
     if f"{sys.base_prefix}/".startswith(HIDDEN):
         raise errors.Refused(
-            f"the service would not see {sys.base_prefix}, where this Python is: make the environment anew with the "
+            f"the service would not see {sys.base_prefix}, where this Python is: recreate the environment with the "
             "system's (/usr/bin/python3 -m venv --clear /opt/p2pfs && /opt/p2pfs/bin/pip install ...)"
         )
 

@@ -208,11 +208,11 @@ class _AccessKeys(NamedTuple):
 
 def _no_link(member: str) -> str:
     if is_link(member):
-        raise errors.UsageError("that is a link, and no member; what forgets the content of a link is rm")
+        raise errors.UsageError("that is a link, not a member; use rm to remove its content")
     return member
 
 
 def _finite(seconds: float) -> float:
     if not math.isfinite(seconds):
-        raise errors.UsageError(f"{seconds} s are no time that ends")
+        raise errors.UsageError(f"{seconds} s is not a valid finite duration")
     return seconds

@@ -73,5 +73,5 @@ class ClientBase:
 
     def _deadline(self) -> Deadline:
         if self.timeout_s is not None and math.isnan(self.timeout_s):
-            raise errors.UsageError("timeout_s is no number (NaN)")
+            raise errors.UsageError("timeout_s is not a number (NaN)")
         return Deadline(self.timeout_s)

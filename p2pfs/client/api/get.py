@@ -60,7 +60,7 @@ class GetApi(ClientBase):
         if update:
             return self._update(ref, None if path is None else local_path(path), delete, dry_run, progress)
         if delete or dry_run:
-            raise errors.UsageError("delete and dry_run are for an update; say so, too")
+            raise errors.UsageError("delete and dry_run require update=True")
         if path is not None and special_files.is_special(local_path(path)):
             special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
             return Path(path)
@@ -110,7 +110,7 @@ class GetApi(ClientBase):
         negative offset or length.
         """
         if offset < 0 or (length is not None and length < 0):
-            raise errors.UsageError(f"offset {offset}, length {length}: both are 0 or more; no length is all the rest")
+            raise errors.UsageError(f"offset {offset}, length {length}: both must be 0 or more; omit length for all")
         ref = ref_text(ref)
         if is_link(ref):
             from p2pfs.client.download import decrypt
@@ -127,7 +127,7 @@ class GetApi(ClientBase):
                 sha256.update(part)
             yield part
         if sent != parts.end.sent:
-            raise errors.ProtocolError(f"{ref}: the node says that it sent {parts.end.sent} bytes, {sent} came")
+            raise errors.ProtocolError(f"{ref}: the node reported {parts.end.sent} bytes, but {sent} arrived")
         if sha256 is not None:
             sha256.check()
 

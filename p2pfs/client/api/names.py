@@ -53,7 +53,7 @@ class NamesApi(ClientBase):
         """
         ref = ref_text(ref)
         if ref == SCHEME:
-            raise errors.UsageError(f"{SCHEME} are all buckets: buckets() lists them")
+            raise errors.UsageError(f"{SCHEME} names no bucket; use buckets() to list them")
         if is_link(ref):
             return Answers(self._sealed(ref).ls())
         return self._calls.rows(self._deadline(), Entry, "LIST", ref)
@@ -97,7 +97,7 @@ class NamesApi(ClientBase):
                         is_any = True
                         yield row
             if not is_any:
-                raise errors.NotFound(f"no pin is called {name[:200]!r}, and none was that can be restored")
+                raise errors.NotFound(f"no pin is called {name[:200]!r}, and no removed one can be restored")
 
         return Answers(source())
 
@@ -112,7 +112,7 @@ class NamesApi(ClientBase):
     def _removed(self, wish: dict[str, Any]) -> Generator[Listed, None, None]:
         for row in self._pages(Listed, {**wish, "removed": True}):
             if row.until is None:
-                raise errors.UnknownVerb("the node is of an older version, which lists no removed names; upgrade it")
+                raise errors.UnknownVerb("the node is of an older version, which cannot list removed names; upgrade it")
             yield row
 
     def _pages(self, shape: type[Row], wish: dict[str, Any]) -> Generator[Row, None, None]:
@@ -126,7 +126,7 @@ class NamesApi(ClientBase):
                 raise errors.ProtocolError("an answer to PAGE has no pins")
             for row in rows:
                 if wish.get("pattern") is not None and "versions" not in row:
-                    raise errors.UnknownVerb("the node is of an older version, which knows no patterns; upgrade it")
+                    raise errors.UnknownVerb("the node is of an older version, without pattern support; upgrade it")
                 yield parse(shape, row)
             if after is None:
                 return
@@ -219,7 +219,7 @@ class NamesApi(ClientBase):
             except errors.NotFound as error:  # its blocks are gone, but other names may still be restorable
                 lost.append(error)
         if lost:
-            raise errors.NotFound(f"{len(back)} of {len(gone)} names are back; the first of the others: {lost[0]}")
+            raise errors.NotFound(f"{len(back)} of {len(gone)} names were restored; first failure: {lost[0]}")
         return back
 
     def _restore(self, deadline: Deadline, ref: str) -> list[Restored]:

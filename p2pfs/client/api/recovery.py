@@ -35,7 +35,7 @@ class RecoveryApi(ClientBase):
         from p2pfs.client.backup.directory_layout import BackupFolder
 
         if keep is not None and keep < 1:
-            raise errors.UsageError("keep is 1 or more")
+            raise errors.UsageError("keep must be 1 or more")
         if verify and not content:
             raise errors.UsageError("an export of metadata alone has no blocks to verify")
         folder = BackupFolder(local_path(path))

@@ -97,9 +97,9 @@ class StoreApi(NamesApi):
         from p2pfs.client.upload import send
 
         if self._secrets.kind(encrypt) is not None:
-            raise errors.UsageError("what is encrypted cannot be an object: S3 clients could not read it")
+            raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
         if options["keep"] is not None or options["expires_s"] is not None:
-            raise errors.UsageError("how long objects stay, and how many versions of them, is a rule of their bucket")
+            raise errors.UsageError("expiry and version limits of objects are set by a rule of their bucket")
         name = send.object_name(source, name)
         # Report a missing bucket before uploading anything.
         next(self._calls.rows(self._deadline(), Entry, "LIST", name), None)

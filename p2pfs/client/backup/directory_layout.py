@@ -142,7 +142,7 @@ class BackupFolder:
             with open(self._path_of(cid), "rb") as file:
                 data = file.read(MAX_BLOCK_BYTES + 1)
         except FileNotFoundError:
-            raise errors.NotFound(f"the backup lacks block {cid}") from None
+            raise errors.NotFound(f"the backup is missing block {cid}") from None
         if not matches(cid.multihash, data):
             raise errors.Corrupt(f"{self._path_of(cid)} is damaged")
         return data

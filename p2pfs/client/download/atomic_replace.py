@@ -131,7 +131,7 @@ class Replacer:
     def replace(self, place: Destination, part: bytes, folder: int) -> None:
         """Rename a part over the destination. A non-empty directory there is removed only with `delete`."""
         if place.old is None and exists(place.name, folder):
-            raise errors.Refused(f"{show(self.path(place.folder, place.name))} came into being meanwhile")
+            raise errors.Refused(f"{show(self.path(place.folder, place.name))} was created meanwhile")
         if place.old is not None and stat.S_ISDIR(place.old.st_mode):
             if self._delete:
                 self.deleted += self.inside(place)

@@ -59,11 +59,11 @@ def preserved(row: object) -> Preserved:
     if mode is None and mtime is None:
         return NOTHING
     if mode is not None and (type(mode) is not int or mode < 0):
-        raise errors.Malformed(f"{str(mode)[:40]!r} is no mode of a file")
+        raise errors.Malformed(f"{str(mode)[:40]!r} is not a valid file mode")
     if mtime is not None:
         if not isinstance(mtime, (list, tuple)) or [type(part) for part in mtime] != [int, int]:
-            raise errors.Malformed(f"{str(mtime)[:40]!r} is no time: seconds and nanoseconds are wanted")
+            raise errors.Malformed(f"{str(mtime)[:40]!r} is not a valid time: expected seconds and nanoseconds")
         if abs(mtime[0]) > MAX_SECONDS or not 0 <= mtime[1] < 10**9:
-            raise errors.Malformed(f"{str(mtime)[:40]!r} is a time that no file can have")
+            raise errors.Malformed(f"{str(mtime)[:40]!r} is out of range for a file time")
         mtime = (mtime[0], mtime[1])
     return Preserved(mode, mtime)

@@ -170,7 +170,7 @@ def _check(flush: Future[None] | None) -> None:
 def open_small(data: memoryview, key: bytes, size: int) -> memoryview:
     """Decrypt a file that has a single segment. Raises Corrupt."""
     if len(data) != segments.sealed_size(size):
-        raise errors.Corrupt(f"{len(data)} bytes came for an encrypted file of {size}")
+        raise errors.Corrupt(f"{len(data)} bytes arrived for an encrypted file of {size}")
     cipher = Cipher(key, bytes(data[:HEADER_BYTES]))
     return cipher.open(next(segments.segments(size)), data, memoryview(bytearray(len(data))))
 

@@ -62,7 +62,7 @@ class SealedFolderGet(FolderGet):
                 if len(self._group) > GROUP:
                     raise errors.Malformed(f"{root}/{folder}: no encrypted directory has over {GROUP} entries there")
         if name not in self._group:
-            raise errors.Malformed(f"{root}/{folder}/{name}: the index names it, and it is not there")
+            raise errors.Malformed(f"{root}/{folder}/{name}: listed in the index, but missing")
         return self._group[name]
 
     def held(self, root: CID, folder: str) -> Iterator[Entry]:

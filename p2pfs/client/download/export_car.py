@@ -23,7 +23,7 @@ def export_car(
         return _write(calls, ref, file, deadline, progress)
     target = local_files.local_path(file)
     if not target:
-        raise errors.UsageError("an empty path to put it; - is standard output")
+        raise errors.UsageError("the output path is empty; - is standard output")
     if special_files.is_special(target):
         with special_files.opened(target, force, deadline) as opened:
             return _write(calls, ref, opened, deadline, progress)
@@ -48,7 +48,7 @@ def export_car(
 
 def _write(calls: Calls, ref: str, file: IO[bytes], deadline: Deadline, progress: OnProgress | None) -> int:
     if isinstance(file, io.TextIOBase):
-        raise errors.UsageError("a CAR is written to a binary file, and this is one for text")
+        raise errors.UsageError("a CAR needs a binary file, but this one is in text mode")
     parts = calls.parts(deadline, ExportEnd, "EXPORT", ref)
     done = 0
     for part in parts:

@@ -34,7 +34,7 @@ def fetch_into(
     check_cid(parts.end.cid, cid)
     size = os.fstat(fd).st_size
     if size != parts.end.size:
-        raise errors.Refused(f"{cid}: the file has {size} bytes now, not {parts.end.size}; somebody else writes to it")
+        raise errors.Refused(f"{cid}: the file has {size} bytes now, not {parts.end.size}; another process writes it")
 
 
 def read_into(
@@ -60,7 +60,7 @@ def read_into(
                 advance(len(part))
             check_cid(parts.end.cid, cid)
             if at != (parts.end.size if stop is None else stop):
-                raise errors.ProtocolError(f"{cid}: {parts.end.size} bytes were announced, {at} came")
+                raise errors.ProtocolError(f"{cid}: {parts.end.size} bytes were announced, {at} arrived")
         os.ftruncate(fd, done)
     except BaseException:
         if cid.is_leaf:  # a partial block cannot be verified

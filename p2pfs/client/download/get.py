@@ -83,7 +83,7 @@ def choose_target(ref: str, found: Stat, path: str | None) -> str:
     if path is None:
         return local_files.name_for(ref, found.cid, found.pins)
     if not path:
-        raise errors.UsageError("an empty path to put it; leave it out for the current folder")
+        raise errors.UsageError("the output path is empty; omit it for the current folder")
     if os.path.isdir(path) or path.endswith("/"):
         return os.path.join(path, local_files.name_for(ref, found.cid, found.pins))
     return path

@@ -80,7 +80,7 @@ class RemoteFile(io.RawIOBase):
         for piece in self._read_range(self._position, length):
             gathered += piece
         if len(gathered) != length:
-            raise errors.ProtocolError(f"{self.cid}: {length} bytes were asked for, {len(gathered)} came")
+            raise errors.ProtocolError(f"{self.cid}: {length} bytes were requested, {len(gathered)} arrived")
         self._ahead, self._ahead_from = memoryview(gathered), self._position
 
     def close(self) -> None:

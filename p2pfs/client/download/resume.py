@@ -41,7 +41,7 @@ def loader(calls: Calls, deadline: Deadline) -> Load:
         with calls.pool.connection(deadline) as connection:
             block = connection.request("BLOCK", cid)
         if not matches(cid.multihash, block):
-            raise errors.Corrupt(f"{cid}: the node sent other bytes")
+            raise errors.Corrupt(f"{cid}: the node sent different bytes than requested")
         return block
 
     return load

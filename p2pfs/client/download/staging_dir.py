@@ -41,7 +41,7 @@ def _open_part(path: str) -> int:
             continue
         except OSError as error:
             if error.errno in (errno.ENOTDIR, errno.ELOOP):
-                raise errors.Refused(f"{path} is in the way and no folder; remove it") from None
+                raise errors.Refused(f"{path} is in the way and is not a folder; remove it") from None
             raise
         try:
             local_files.lock(fd, path)

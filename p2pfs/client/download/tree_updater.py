@@ -111,9 +111,9 @@ class TreeUpdater(Replacer):
         try:
             check_name(name)
         except errors.UsageError as error:
-            raise errors.Refused(f"nothing is made in {show(self.path(level.names))}: {error}") from None
+            raise errors.Refused(f"cannot create an entry in {show(self.path(level.names))}: {error}") from None
         if name in level.came or (name in level.there and name not in level.left):
-            raise errors.Refused(f"{show(path)} comes twice in one directory")
+            raise errors.Refused(f"{show(path)} appears twice in one directory")
         self._count += 1
         if self._count > MAX_TREE_ENTRIES:
             raise errors.Refused(f"{show(self._target)} would hold over {MAX_TREE_ENTRIES} names")
@@ -124,8 +124,8 @@ class TreeUpdater(Replacer):
         old = level.there.get(name)
         if old is None and level.fd is not None and exists(name, level.fd):
             raise errors.Refused(
-                f"{show(path)} came into being meanwhile, or has the name of another one to this file system, which "
-                "does not tell upper from lower case, or accents written in two ways"
+                f"{show(path)} was just created, or collides with another name on this file system, which "
+                "ignores case or Unicode normalization"
             )
         return Destination(level.names, name, old)
 
@@ -134,7 +134,7 @@ class TreeUpdater(Replacer):
         place, above = self.claim(name), self._levels[-1]
         names = (*above.names, name)
         if len(names) > MAX_TREE_DEPTH:
-            raise errors.Refused(f"{show(self.path(names))}: over {MAX_TREE_DEPTH} directories in each other")
+            raise errors.Refused(f"{show(self.path(names))}: over {MAX_TREE_DEPTH} nested directories")
         is_there = place is not None and place.old is not None and stat.S_ISDIR(place.old.st_mode)
         if place is not None and place.old is not None and not is_there and self.dry_run:
             self.is_other(place)
@@ -226,4 +226,4 @@ class TreeUpdater(Replacer):
         if self.problems:
             more = len(self.problems) - MAX_NAMED
             named = "; ".join(self.problems[:MAX_NAMED]) + (f"; and {more} more" if more > 0 else "")
-            raise errors.Refused(f"all else is up to date, and this user may not change {named}")
+            raise errors.Refused(f"everything else is up to date, but this user may not change {named}")

@@ -54,7 +54,7 @@ class TreeWriter:
         """Create and enter a directory. If it has a stored mode, it stays private until `finish`."""
         path = self._claim(name)
         if len(self._fds) > MAX_TREE_DEPTH:
-            raise errors.Refused(f"{show(path)}: over {MAX_TREE_DEPTH} directories in each other")
+            raise errors.Refused(f"{show(path)}: over {MAX_TREE_DEPTH} nested directories")
         try:
             fd = _enter(name, self._fds[-1], PRIVATE if preserved.mode is not None else 0o777)
         except OSError as error:
@@ -90,7 +90,7 @@ class TreeWriter:
             # Some file systems return a name in a different spelling.
             if os.stat(name, dir_fd=folder, follow_symlinks=False).st_ino not in self._inodes[-1]:
                 path = os.path.join(self._paths[-1], name)
-                raise errors.Refused(f"{show(path)} is there, and no part of what is made; move it away")
+                raise errors.Refused(f"{show(path)} exists, and is not part of the download; move it away")
 
     def clock_ns(self) -> int:
         """Return the current time according to the target's file system."""
@@ -111,7 +111,7 @@ class TreeWriter:
                 preserved.set_on(fd)
                 os.fsync(fd)
             except OSError as error:
-                cannot("give its mode and time to", os.path.join(self._paths[0], *names), error)
+                cannot("set the mode and time of", os.path.join(self._paths[0], *names), error)
             finally:
                 os.close(fd)
 
@@ -170,10 +170,10 @@ class TreeWriter:
         try:
             check_name(name)
         except errors.UsageError as error:
-            raise errors.Refused(f"nothing is made in {show(self._paths[-1])}: {error}") from None
+            raise errors.Refused(f"cannot create an entry in {show(self._paths[-1])}: {error}") from None
         path = os.path.join(self._paths[-1], name)
         if name in self._names[-1]:
-            raise errors.Refused(f"{show(path)} comes twice in one directory")
+            raise errors.Refused(f"{show(path)} appears twice in one directory")
         if self._count == MAX_TREE_ENTRIES:
             raise errors.Refused(f"{show(self._paths[0])} would hold over {MAX_TREE_ENTRIES} names")
         self._names[-1].add(name)
@@ -193,8 +193,8 @@ class TreeWriter:
         other = self._inodes[-1].setdefault(found.st_ino, name)
         if other != name:
             raise errors.Refused(
-                f"{show(path)} and {show(other)} are two names, and one to this file system, which does not tell upper "
-                "from lower case, or accents written in two ways; get it elsewhere, or get its entries one by one"
+                f"{show(path)} and {show(other)} are the same name on this file system, which ignores case "
+                "or Unicode normalization; get it elsewhere, or get its entries one by one"
             )
 
 
@@ -222,8 +222,8 @@ def _resume(name: bytes, folder: int, path: bytes) -> int:
     if stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
         return fd
     os.close(fd)
-    what = SPECIAL.get(stat.S_IFMT(found.st_mode), "a file with several names")
-    raise errors.Refused(f"{show(path)} is there already, and is {what}; move it away")
+    what = SPECIAL.get(stat.S_IFMT(found.st_mode), "a file with several hard links")
+    raise errors.Refused(f"{show(path)} already exists, and is {what}; move it away")
 
 
 def _link_at(name: bytes, folder: int) -> bytes | None:

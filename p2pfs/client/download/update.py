@@ -46,9 +46,9 @@ def is_there(target: str, delete: bool, dry_run: bool) -> bool:
     would erase everything else.
     """
     if delete and os.path.realpath(target) in ("/", os.path.realpath(os.path.expanduser("~"))):
-        raise errors.Refused(f"{target}: --delete would remove all else that is there; name a folder in it")
+        raise errors.Refused(f"{target}: --delete would remove everything else there; name a subdirectory")
     if os.path.lexists(target) and not os.path.isdir(target):
-        raise errors.Refused(f"{target} is no folder, and what is to come is one; move it away")
+        raise errors.Refused(f"{target} is not a directory, but the source is; move it away")
     return dry_run or os.path.lexists(target)
 
 
@@ -71,7 +71,7 @@ class FolderUpdate(FolderGet):
                 self.run(make)
             except BaseException as error:
                 if not dry_run:
-                    error.add_note(f"{target}: each file is as it was, or new; the same command goes on from there")
+                    error.add_note(f"{target}: each file is unchanged or fully updated; rerun the command to resume")
                 raise
             if not dry_run:
                 self._load.save()

@@ -27,5 +27,5 @@ class Deadline:
             return longest_s
         left_s = self._end_s - time.monotonic()
         if left_s <= 0:
-            raise errors.DeadlinePassed(f"not done within {self._timeout_s:g} s; give it more with --timeout")
+            raise errors.DeadlinePassed(f"not done within {self._timeout_s:g} s; raise --timeout")
         return min(left_s, longest_s)

@@ -127,7 +127,7 @@ class Pool:
         self._tls_dir = tls_dir
         if not self.is_local and tls_dir is None:
             raise errors.UsageError(
-                f"{address}: a node by HOST:PORT is reached over TLS; name the certificates' folder with --tls-dir, "
+                f"{address}: HOST:PORT requires TLS; name the certificate directory with --tls-dir, "
                 "$P2PFS_TLS_DIR, or tls_dir in client.ini"
             )
         self._is_closed = False
@@ -211,10 +211,10 @@ class Pool:
 
     def _advice(self, error: errors.Unreachable) -> str:
         if isinstance(error.__cause__, PermissionError):
-            return "this user may not open it: join the group that it belongs to (ls -l), or ask as the node's user"
+            return "this user may not open it: join the group that it belongs to (ls -l), or run as the node's user"
         if self.is_local and "/" not in self.address:
             return "a control socket is named by its path, and a node on another machine is HOST:PORT"
-        return "start one with `p2pfs-node -c FILE` (--help tells more), or say where it is with --node or P2PFS_NODE"
+        return "start one with `p2pfs-node -c FILE` (see --help), or give its address with --node or P2PFS_NODE"
 
     def _connect(self, deadline: Deadline, patience: ClientTimeouts) -> Connection:
         """Connect, retrying if rejected: a node limits new connections per address and second, and has a queue."""
@@ -262,7 +262,7 @@ class Branch(Pool):
         with self._pool.connection(deadline) as connection:
             with self._guard:
                 if self._is_cut:
-                    raise errors.Unreachable("it was given up")
+                    raise errors.Unreachable("the request was abandoned")
                 self._in_use.add(connection)
             try:
                 yield connection

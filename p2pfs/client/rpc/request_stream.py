@@ -101,7 +101,7 @@ class RequestStream:
         while self._connection.can_read():
             part = next(self._answer, None)
             if part is None:
-                raise errors.ProtocolError("the node answered before it had everything")
+                raise errors.ProtocolError("the node responded before the request was complete")
             self._heard(part)
             has_heard = True
         return has_heard
@@ -124,7 +124,7 @@ class RequestStream:
         if self._progress is not None:
             done = wire.parse_json(part, dict).get("bytes")
             if not isinstance(done, int):
-                raise errors.ProtocolError("progress says how many bytes are done")
+                raise errors.ProtocolError("a progress message has no valid byte count")
             self._progress(Progress(done, self.size))
 
 

@@ -108,7 +108,7 @@ class Sealer:
             key, size = self._file(ROOT, fd, root.key, "the file")
             return root._replace(key=key), size
         if self._secret is not None:
-            raise errors.UsageError("a convergent key takes two readings of the content: store a file, not a stream")
+            raise errors.UsageError("a convergent key requires reading the content twice: store a file, not a stream")
         pieces = Whole(self._out, file)
         self._send(ROOT, in_order(_stream_jobs(Cipher(root.key, new_header()), pieces.read)))
         return root, pieces.done

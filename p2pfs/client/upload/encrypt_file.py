@@ -86,7 +86,7 @@ class FileEncryptor:
         data = self._read(segment)
         # Never encrypt different data under the first pass's key and nonce, because that would leak both plaintexts.
         if digest and hashlib.sha256(data).digest() != digest:
-            raise Unread(f"{self._shown} was changed between its two readings; store it again")
+            raise Unread(f"{self._shown} was changed between the two read passes; store it again")
         self.sums[segment.number] = xxhash.xxh3_64_intdigest(data)
         return cipher.seal(segment, data, out)
 

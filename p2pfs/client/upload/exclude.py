@@ -48,4 +48,4 @@ def _refuse_whole_paths(where: str, lines: Sequence[str], top: str) -> None:
     for line in lines:
         if line.startswith(top):
             rest = line[len(top):]
-            raise errors.UsageError(f"{where}: {line!r}: a pattern begins below what is stored; write /{rest}")
+            raise errors.UsageError(f"{where}: {line!r}: patterns are relative to the stored directory; write /{rest}")

@@ -33,7 +33,7 @@ def refuse_nothing(choice: FileSelection, count: int) -> None:
     """Raise Refused if a directory had unreadable entries and nothing in it could be stored."""
     unread = [one for one in choice.left_out if one.kind == "unread"]
     if unread and not count:
-        raise errors.Refused(f"nothing was stored, for nothing could be read: {unread[0].reason}")
+        raise errors.Refused(f"nothing was stored, because nothing could be read: {unread[0].reason}")
 
 
 def steadily(
@@ -49,7 +49,7 @@ def steadily(
     if not is_steady:
         if choice.is_strict:
             raise changed(shown)
-        says = errors.Refused(f"{shown} was written to all the time; it is stored as it was read")
+        says = errors.Refused(f"{shown} kept changing; it is stored as it was read")
         choice.miss(path, says, "changed")
     return found
 

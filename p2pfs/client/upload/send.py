@@ -94,7 +94,7 @@ def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
     if "/" in name.removeprefix(SCHEME) and not name.endswith("/"):
         return name
     if path is None:
-        raise errors.UsageError(f"{name}: what has no name of its own needs one, {SCHEME}BUCKET/KEY")
+        raise errors.UsageError(f"{name}: unnamed input needs an object key: {SCHEME}BUCKET/KEY")
     return f"{name.rstrip('/')}/{os.fsdecode(own_name(os.fsencode(path)))}"
 
 
@@ -174,9 +174,9 @@ def pieces(out: RequestStream, file: IO[bytes], shown: str | None = None) -> Ite
             with reading(shown) if shown is not None else contextlib.nullcontext():
                 piece = read(wire.MAX_PART)
         except io.UnsupportedOperation as error:
-            raise errors.UsageError(f"a file that can be read is wanted: {error}") from None
+            raise errors.UsageError(f"expected a readable file: {error}") from None
         if not isinstance(piece, bytes):
-            raise errors.UsageError(f"a binary file is wanted, not one that gives {type(piece).__name__}")
+            raise errors.UsageError(f"expected a binary file, not one that returns {type(piece).__name__}")
         if not piece:
             return
         yield piece
