@@ -102,4 +102,4 @@ class Router:
             return refusal(errors.UsageError(error.description or error.name), visit.request, error.code)
         except Exception:
             log.exception("%s %s failed", visit.request.method, visit.request.path)
-            return refusal(errors.InternalError("that failed here; the node's log says more"), visit.request)
+            return refusal(errors.InternalError("internal error; see the node's log"), visit.request)

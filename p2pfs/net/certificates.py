@@ -202,7 +202,7 @@ def requested_key(pem: bytes) -> PublicKey:
         key = made.public_key()
         is_proven = made.is_signature_valid
     except _STRANGE as error:
-        raise ValueError(f"it is of an unknown kind: {str(error)[:80]}") from None
+        raise ValueError(f"its type is unknown: {str(error)[:80]}") from None
     if not isinstance(key, PublicKey):
         raise ValueError("its key is not an Ed25519 key")
     if not is_proven:
@@ -238,7 +238,7 @@ def read(der: bytes) -> Bearer:
         ends = certificate.not_valid_after_utc.timestamp()
         may_listen = _may_listen(certificate)
     except _STRANGE as error:
-        raise ValueError(f"a version, key or name of an unknown kind: {str(error)[:80]}") from None
+        raise ValueError(f"unknown version, key type or name type: {str(error)[:80]}") from None
     names = _values(subject, NameOID.COMMON_NAME)
     allowed = rights.of_subject(names, _values(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
     if allowed is None and not may_listen:

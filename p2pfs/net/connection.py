@@ -110,7 +110,7 @@ class Connection:
         wait_s = _answer_s(name, self._stream.limits) if first_byte_s is None else first_byte_s
         reply = _read_reply(self._stream, wait_s, max_body)
         if not reply.is_last:
-            raise errors.ProtocolError(f"{self._stream.peer_name} answered {name} in parts, which it should not")
+            raise errors.ProtocolError(f"{self._stream.peer_name} unexpectedly answered {name} in parts")
         return reply
 
     def close(self) -> None:
@@ -219,7 +219,7 @@ def split_address(address: str) -> tuple[str, int]:
     elif ":" in host:
         host = ""
     if not colon or not host or not port.isdigit() or not port.isascii() or int(port) > 65535:
-        raise errors.UsageError(f"{address!r} is no address; write HOST:PORT, or [V6]:PORT")
+        raise errors.UsageError(f"{address!r} is not an address; use HOST:PORT, or [V6]:PORT")
     return host, int(port)
 
 
@@ -280,7 +280,7 @@ def _connect_unix(path: str, deadline_s: float) -> socket.socket:
         sock.connect(path)
     except (BlockingIOError, TimeoutError):  # BlockingIOError comes at once, despite the timeout (unix(7))
         sock.close()
-        raise errors.TurnedAway(f"{path}: too many others wait to be let in") from None
+        raise errors.TurnedAway(f"{path}: too many pending connections") from None
     except OSError as error:
         sock.close()
         raise errors.Unreachable(f"{path}: {error.strerror or error}") from error

@@ -138,9 +138,9 @@ class ConnectionLimiter:
                 self._strangers[stranger] = None
         if late is not None:
             late.end()
-            self.refuse("crowd", late.host, "others came, and it had had the most time to authenticate itself")
+            self.refuse("crowd", late.host, "evicted as the oldest unauthenticated connection")
         if is_too_fast:
-            self.refuse("rate", address, f"it begins over {HANDSHAKES_PER_S:g} connections a second")
+            self.refuse("rate", address, f"it opens over {HANDSHAKES_PER_S:g} connections a second")
             return None
         return stranger
 
@@ -193,7 +193,7 @@ class ConnectionLimiter:
             if full is None:
                 self._seats.update(room.whose for room in rooms)
         if full is not None:
-            why = f"{full.whose} has {full.most} connections, which is all it may have; see [node] max_connections"
+            why = f"{full.whose} has {full.most} connections, which is its limit; see [node] max_connections"
             self.refuse(full.kind, host.strip("[]"), why)
             raise errors.Busy(why)
         try:

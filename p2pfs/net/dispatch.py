@@ -55,7 +55,7 @@ class Dispatcher:
             _check_caller(session, line)
             self._handle(session, line)
             if not session.has_replied:
-                raise RuntimeError(f"the handler of {verb} gave no answer")
+                raise RuntimeError(f"the handler of {verb} sent no response")
             return not session.unread_bytes
         except errors.P2pfsError as error:
             outcome = error.token

@@ -89,7 +89,7 @@ class _LookUp:
             found = cls._running.get(host)
             if found is None:
                 if len(cls._running) >= MOST:
-                    raise OSError(f"{MOST} other names are being looked up, without an answer")
+                    raise OSError(f"{MOST} other DNS lookups are still pending")
                 found = cls(host)
                 found._start()
                 cls._running[host] = found
@@ -100,7 +100,7 @@ class _LookUp:
             threading.Thread(target=self._run, name=f"look-up-{self._host}", daemon=True).start()
         except RuntimeError as error:
             os.close(self._end)
-            raise OSError(f"{error}, and each name that is looked up needs one") from None
+            raise OSError(f"{error}, and each DNS lookup needs one") from None
 
     def _run(self) -> None:
         try:

@@ -36,7 +36,7 @@ def listen_tcp(address: str, option: str = "[node] listen") -> tuple[socket.sock
     ip, bound = listener.getsockname()[:2]
     if ipaddress.ip_address(ip.partition("%")[0]).is_loopback and not is_loopback(address):
         log.warning(
-            "%s is %s here, which no other machine can reach: set %s to the address itself, or mend /etc/hosts",
+            "%s is %s here, which no other machine can reach: set %s to the address itself, or fix /etc/hosts",
             host, ip, option,
         )
     return listener, f"[{host}]:{bound}" if ":" in host else f"{host}:{bound}"
@@ -73,7 +73,7 @@ def listen_unix(path: str, mode: int) -> socket.socket:
     except OSError as error:
         listener.close()
         raise errors.Refused(
-            f"cannot make the control socket {path}: {error.strerror or error}; see [node] control"
+            f"cannot create the control socket {path}: {error.strerror or error}; see [node] control"
         ) from None
     return listener
 
@@ -88,7 +88,7 @@ def _remove_stale(path: str) -> None:
     """Remove a socket file unless a process still listens on it. Raises OSError."""
     try:
         if not stat.S_ISSOCK(os.lstat(path).st_mode):
-            raise FileExistsError(errno.EEXIST, "there is a file that is no socket; move it away")
+            raise FileExistsError(errno.EEXIST, "a file that is not a socket is in the way; move it away")
     except FileNotFoundError:
         return
     with socket.socket(socket.AF_UNIX) as probe:

@@ -148,7 +148,7 @@ class Server:
             stranger = self._limiter.admit(sock, address[0])
         except Exception:
             metrics.GREENLET_FAILURES.inc()
-            log.exception("a connection from %s could not be taken in", address[0])
+            log.exception("a connection from %s could not be accepted", address[0])
             stranger = None
         if stranger is None:
             sock.close()
@@ -206,7 +206,7 @@ class Server:
         except errors.IdentityRefused as error:
             self._limiter.refuse("handshake", address[0], str(error))
         except OSError as error:
-            log.debug("%s was gone before it was served: %s", address, error)
+            log.debug("%s disconnected before it was served: %s", address, error)
         finally:
             stranger.sock.close()
 
@@ -225,7 +225,7 @@ class Server:
     def _why_not(self, party: Party) -> str | None:
         """Return why a connected party may make no more requests, or None if it may."""
         if party.kind == "local" and party.issuer not in ("", self._control_role()):
-            return "users of the control socket have another role now"
+            return "users of the control socket now have a different role"
         return self._refusal(party)
 
     @staticmethod
@@ -254,7 +254,7 @@ class Server:
     def serve_dialled(self, connection: Connection) -> None:
         """Serve requests on a connection that this node dialled (reverse dial). Raises IdentityRefused."""
         stream, secure = connection.parts
-        assert secure is not None, "members speak by TLS"
+        assert secure is not None, "members must use TLS"
         party = tls.party_of(secure)
         stream.limits = self._patience(party)
         self._serve(stream, party)
@@ -269,7 +269,7 @@ class Server:
         count = 0
         for session, stream in list(self._sessions.items()):
             if (why := self._why_not(session.party)) is not None:
-                log.info("%s is not served any more: %s", stream.peer_name, why)
+                log.info("%s is no longer served: %s", stream.peer_name, why)
                 count += 1
                 if at_once or not session.is_busy:
                     stream.close()

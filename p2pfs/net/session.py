@@ -67,7 +67,7 @@ class Session:
         """Read the next record of a streaming request. Read its body with `record_into` or `record_body`."""
         line = self._stream.read_line(self._stream.limits.record_s)
         if not line:
-            raise errors.Unreachable(f"{self._stream.peer_name} went away in the middle of a request")
+            raise errors.Unreachable(f"{self._stream.peer_name} disconnected in the middle of a request")
         return wire.parse_record(line)
 
     def record_into(self, view: memoryview) -> None:
@@ -90,7 +90,7 @@ class Session:
         fd = self._stream.take_descriptor()
         if not is_wanted(os.fstat(fd).st_mode):
             os.close(fd)
-            raise errors.Refused(f"the descriptor that came is not one of {what}; send its bytes instead")
+            raise errors.Refused(f"the passed descriptor is not {what}; send its bytes instead")
         return fd
 
     def part(self, *pieces: bytes | memoryview) -> None:

@@ -86,7 +86,7 @@ class Stream:
         poll = select.poll()
         poll.register(self.fileno(), select.POLLIN)
         if not poll.poll(1000 * seconds) and is_on_its_way(self._sock):
-            raise errors.DeadlinePassed(f"{self.peer_name} did not take what was sent to it within {seconds:g} s")
+            raise errors.DeadlinePassed(f"{self.peer_name} did not read what was sent to it within {seconds:g} s")
 
     # --- reading -------------------------------------------------------------------------------------
 
@@ -228,7 +228,7 @@ class Stream:
     def take_descriptor(self) -> int:
         """Return the oldest unclaimed descriptor. The caller closes it. Raises ProtocolError."""
         if not self._descriptors:
-            raise errors.ProtocolError("no descriptor came with the line")
+            raise errors.ProtocolError("no descriptor came with the request")
         return self._descriptors.popleft()
 
     # --- writing -------------------------------------------------------------------------------------
@@ -274,7 +274,7 @@ class Stream:
 
     def _not_taken(self, error: OSError | ValueError) -> errors.P2pfsError:
         self.is_gone = True
-        return self._broken(error, "did not take what was sent to it in time")
+        return self._broken(error, "did not read what was sent to it in time")
 
     # --- errors and closing --------------------------------------------------------------------------
 

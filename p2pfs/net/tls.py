@@ -150,7 +150,7 @@ def connect(
         _handshake(secure, deadline_s)
     except TimeoutError:
         raise errors.DeadlinePassed(
-            f"{address} takes connections but did not finish a TLS handshake: overloaded, stopped, or not p2pfs"
+            f"{address} accepts connections but did not finish a TLS handshake: overloaded, stopped, or not p2pfs"
         ) from None
     except ssl.SSLCertVerificationError as error:
         raise errors.IdentityRefused(
@@ -188,7 +188,7 @@ def _require_node(secure: ssl.SSLSocket, address: str) -> None:
     names = [value for kind, value in pairs if kind == "commonName"]
     units = [value for kind, value in pairs if kind == "organizationalUnitName"]
     if rights.of_subject(names, units) is not None:
-        raise errors.IdentityRefused(f"{address} is no node: it has a client's certificate; {A_NODES}")
+        raise errors.IdentityRefused(f"{address} is not a node: it has a client's certificate; {A_NODES}")
 
 
 def prepare(plain: socket.socket, context: ssl.SSLContext) -> ssl.SSLSocket:
@@ -209,7 +209,7 @@ def accept(secure: ssl.SSLSocket, address: str, deadline_s: float) -> None:
         if getattr(error, "reason", None) == "CALLBACK_FAILED":
             raise errors.IdentityRefused(f"{address} named an invitation that is not open here") from None
         raise errors.IdentityRefused(
-            f"no TLS handshake with {address}: {_reason(error)}; a stranger, or a node with another cluster secret?"
+            f"no TLS handshake with {address}: {_reason(error)}; not p2pfs, or a node with another cluster secret?"
         ) from None
 
 

@@ -34,10 +34,10 @@ def disk_error(what: str, error: OSError) -> errors.P2pfsError:
     """Convert an OSError to a p2pfs error. `what` describes the failed operation ("cannot write /a/b")."""
     text = f"{what}: {error.strerror or error}"
     if error.errno in _NO_ROOM:
-        return errors.NoSpace(f"{text}; make room, or look at the disk and the kernel's log")
+        return errors.NoSpace(f"{text}; free some space, or check the disk and the kernel's log")
     if error.errno in _TOO_MANY:
         return errors.Busy(f"{text}; {LIMIT_ADVICE}")
-    return errors.Refused(f"{text}; look at the owner and the permissions of its folder")
+    return errors.Refused(f"{text}; check the owner and permissions of its directory")
 
 
 def make_folder(path: str) -> None:
@@ -168,9 +168,9 @@ def prepare_data_dir(path: str | os.PathLike[str]) -> None:
     except OSError as error:
         if error.errno in (errno.EROFS, errno.EIO):
             raise errors.Unready(
-                f"data_dir {path} cannot be used: {error.strerror}; look at the disk and the kernel's log"
+                f"data_dir {path} cannot be used: {error.strerror}; check the disk and the kernel's log"
             ) from error
-        why = "it is no folder" if isinstance(error, FileExistsError) else error.strerror
+        why = "it is not a directory" if isinstance(error, FileExistsError) else error.strerror
         raise errors.ConfigError(
             f"data_dir {path} cannot be used: {why}; create it, give it to the user that the node "
             "runs as, or set [node] data_dir to another one"

@@ -31,7 +31,7 @@ def answer(visit: RequestContext) -> Response:
         text, kind = _ABOUT[first](ROUTES)
         return Response(text, content_type=kind, headers={"Content-Security-Policy": openapi.POLICY})
     if version != "v1" or not routes:
-        raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}; /api/v1/ tells what there is")
+        raise errors.NotFound(f"there is nothing at {visit.request.path[:200]}; /api/v1/ lists the endpoints")
     method = visit.request.method
     route = routes.get("GET" if method == "HEAD" else method)
     if route is None:

@@ -23,7 +23,7 @@ from p2pfs.gateway.http.streaming import Content
 def ref_of(question: Question) -> str:
     """Return the REF in the path. Raises UsageError for an encrypted link, whose key must stay with the client."""
     if is_link(question.word):
-        raise errors.UsageError("what is encrypted is opened by the client: p2pfs-cli takes links, HTTP does not")
+        raise errors.UsageError("encrypted links are not accepted over HTTP; use p2pfs-cli to decrypt")
     return question.word
 
 
@@ -32,7 +32,7 @@ def get(question: Question) -> Response:
     request, node = question.visit.request, question.visit.node
     found = node.resolve(ref_of(question))
     if found.type != "file" or found.size is None:
-        raise errors.UsageError(f"that is a {found.type}, not a file; /api/v1/ls/REF has the entries of a directory")
+        raise errors.UsageError(f"that is a {found.type}, not a file; /api/v1/ls/REF lists a directory")
     current = Validators(str(found.cid))
     headers = {
         "ETag": f'"{found.cid}"', "Accept-Ranges": "bytes", "Cache-Control": "no-cache",
@@ -48,7 +48,7 @@ def get(question: Question) -> Response:
     try:
         part = single_range(request.headers, current, found.size) if request.method == "GET" else None
     except Unsatisfiable:
-        refused = refusal(errors.UsageError(f"the file has {found.size} bytes only"), request, 416)
+        refused = refusal(errors.UsageError(f"the file has only {found.size} bytes"), request, 416)
         refused.headers["Content-Range"] = f"bytes */{found.size}"
         return refused
     start, stop, status = 0, found.size, 200

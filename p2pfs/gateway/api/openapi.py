@@ -17,8 +17,8 @@ BINARY = {"type": "string", "format": "binary"}
 ERROR = {
     "type": "object", "required": ["error", "message"],
     "properties": {
-        "error": {"type": "string", "description": "a word of docs/PROTOCOL.md, section 8"},
-        "message": {"type": "string", "description": "what happened, to what, and what to do about it"},
+        "error": {"type": "string", "description": "an error token (docs/PROTOCOL.md, section 8)"},
+        "message": {"type": "string", "description": "the cause and, where known, the remedy"},
     },
 }
 PAGE = """\
@@ -32,7 +32,7 @@ td,th{{border-bottom:1px solid #8886;padding:.3rem .6rem;text-align:left;vertica
 <p>Send <code>Authorization: Bearer TOKEN</code>; <code>p2pfs-cli token --role=store</code> prints a token. A name or
 REF in a path may have slashes; other characters are percent-encoded. Errors are JSON:
 <code>{{"error": WORD, "message": TEXT}}</code>.
-<a href="openapi.json">openapi.json</a> has all shapes.
+<a href="openapi.json">openapi.json</a> has all schemas.
 <table><tr><th>request<th>role<th>what it does{rows}</table></html>
 """
 
@@ -87,7 +87,7 @@ def _operation(route: Route, named: dict[str, Any]) -> dict[str, Any]:
     }] if route.word else []
     operation = {
         "operationId": f"{route.method.lower()}_{route.first}", "summary": route.summary,
-        "description": f"For tokens of the role {role_for(route.needs)} and those above.",
+        "description": f"Requires the role {role_for(route.needs)} or higher.",
         "parameters": [*word, *map(_parameter, route.parameters), *(
             {"name": name, "in": "header", "schema": {"type": "string"}, "description": text}
             for name, text in route.headers

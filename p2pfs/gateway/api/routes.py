@@ -28,11 +28,11 @@ from p2pfs.gateway.common.node_client import Page
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 MAX_PINS = 1000
-REPLICAS = Parameter("replicas", int, "copies to keep, instead of the cluster's setting", least=1, most=64)
+REPLICAS = Parameter("replicas", int, "number of replicas; overrides the cluster's setting", least=1, most=64)
 RANGE = ("Range", "only these bytes, as `bytes=0-99`")
 CONDITIONS = (
-    ("If-None-Match", "`*`: only when nothing has the name yet, else 412"),
-    ("If-Match", "an ETag: only when the name still means that, else 412"),
+    ("If-None-Match", "`*`: only if the name does not exist, else 412"),
+    ("If-Match", "an ETag: only if the name still has this ETag, else 412"),
     ("Content-Digest", "`sha-256=:BASE64:`, as ?sha256="),
 )
 
@@ -43,15 +43,15 @@ def _pins(question: Question) -> Page:
 
 
 ROUTES = (
-    Route("GET", "status", READ, lambda asked: asked.visit.node.status(), "is anything lost, at risk or short of "
-          "copies; what the node does about it", Status),
+    Route("GET", "status", READ, lambda asked: asked.visit.node.status(), "cluster health (lost, at-risk or "
+          "under-replicated blocks) and repair progress", Status),
     Route("GET", "peers", READ, lambda asked: asked.visit.node.peers(), "every member of the cluster", list[Peer]),
     Route("GET", "transfers", READ, lambda asked: asked.visit.node.transfers(),
-          "the stores and gets that run on this node now", list[Transfer]),
-    Route("GET", "pins", READ, _pins, "what is pinned, newest first, page by page", Page, (
-        Parameter("limit", int, "how many; without it 100", least=1, most=MAX_PINS),
-        Parameter("after", str, "what the page before said as `next`"),
-        Parameter("name", str, "only those of this name"),
+          "uploads and downloads in progress on this node", list[Transfer]),
+    Route("GET", "pins", READ, _pins, "pins, newest first, paginated", Page, (
+        Parameter("limit", int, "page size; default 100", least=1, most=MAX_PINS),
+        Parameter("after", str, "the `next` value of the previous page"),
+        Parameter("name", str, "only pins with this name"),
     )),
     Route("GET", "versions/{name}", READ, lambda asked: asked.visit.node.versions(asked.word),
           "the pins of a name, newest first, and what each shares with the one before it", Stream(Version)),
@@ -60,27 +60,27 @@ ROUTES = (
     Route("GET", "ls/{ref}", READ, lambda asked: asked.visit.node.ls(ref_of(asked)), "the entries of a directory",
           Stream(Entry)),
     Route("GET", "explain/{ref}", READ, lambda asked: asked.visit.node.explain(ref_of(asked)),
-          "where each block should be and is, and what would fix what is missing",
+          "expected and actual placement of each block, and how to restore missing replicas",
           Stream(Placement, "placements", Explanation)),
     Route("GET", "files/{ref}", READ, handlers.get, "the bytes of a file", "application/octet-stream",
           also=(206,), headers=(RANGE,)),
-    Route("PUT", "files/{ref}", STORE, handlers.put, "store the body under this name (`files/`: under none); it is "
-          "durable when the answer comes, and not there at all when there is another one than 201", Stored, (
+    Route("PUT", "files/{ref}", STORE, handlers.put, "store the body under this name (`files/`: no name); it is "
+          "durable once the response is 201; with any other status nothing is stored", Stored, (
               REPLICAS,
-              Parameter("sha256", str, "what the body's SHA-256 has to be, in hex", pattern="[0-9a-fA-F]{64}"),
-              Parameter("chunker", str, "how it is cut into blocks", choices=CHUNKERS),
-              Parameter("hash", str, "what blocks are named by", choices=tuple(HASHES)),
+              Parameter("sha256", str, "expected SHA-256 of the body, in hex", pattern="[0-9a-fA-F]{64}"),
+              Parameter("chunker", str, "how the body is split into blocks", choices=CHUNKERS),
+              Parameter("hash", str, "hash function of the CIDs", choices=tuple(HASHES)),
           ), ("application/octet-stream",), 201, headers=CONDITIONS),
     Route("DELETE", "files/{ref}", ADMINISTER, handlers.remove, "remove a name with all its versions, or all pins of "
           "a CID", list[Removed]),
-    Route("POST", "restore/{ref}", STORE, handlers.restore, "undo that, as long as the blocks are there: of a "
-          "name its newest version",
+    Route("POST", "restore/{ref}", STORE, handlers.restore, "undo a removal while the blocks still exist; for a "
+          "name, restores its newest version",
           list[Restored]),
-    Route("POST", "import", STORE, handlers.import_car, "take in the CAR in the body and pin its roots", Imported,
+    Route("POST", "import", STORE, handlers.import_car, "import the CAR in the body and pin its roots", Imported,
           (Parameter("name", str, "the pins' name"), REPLICAS),
           ("application/vnd.ipld.car", "application/octet-stream"), 201),
     Route("POST", "audit", ADMINISTER, lambda asked: asked.visit.node.audit(),
-          "have the node compare what is pinned with its disk now", Audited, status=202),
+          "start an audit: compare the node's disk with the live set", Audited, status=202),
     Route("POST", "scrub", ADMINISTER, lambda asked: asked.visit.node.scrub(),
-          "have the node re-read and verify all its blocks now", Scrubbed, status=202),
+          "start a scrub: re-read and verify all of the node's blocks", Scrubbed, status=202),
 )

@@ -28,18 +28,18 @@ class Parameter(NamedTuple):
         """Convert and validate the parameter's value. Raises UsageError."""
         if self.kind is bool:
             if text not in ("true", "false"):
-                raise errors.UsageError(f"{self.name} is true or false")
+                raise errors.UsageError(f"{self.name} must be true or false")
             return text == "true"
         if self.kind is int:
             is_number = text.isascii() and text.isdigit() and len(text) < 20
             if not is_number or not self.least <= int(text) <= (self.most or int(text)):
                 most = "on" if self.most is None else f"to {self.most}"
-                raise errors.UsageError(f"{self.name} is a number from {self.least} {most}")
+                raise errors.UsageError(f"{self.name} must be a number from {self.least} {most}")
             return int(text)
         if self.pattern is not None and not re.fullmatch(self.pattern, text):
-            raise errors.UsageError(f"{self.name}: {text[:80]!r} is none")
+            raise errors.UsageError(f"{self.name}: {text[:80]!r} is invalid")
         if self.choices and text not in self.choices:
-            raise errors.UsageError(f"{self.name}: {text[:80]!r} is none; there are {', '.join(self.choices)}")
+            raise errors.UsageError(f"{self.name}: {text[:80]!r} is invalid; choices: {', '.join(self.choices)}")
         return text
 
 

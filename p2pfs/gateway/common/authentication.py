@@ -54,7 +54,7 @@ class Authenticator:
             scheme, _, token = authorization.strip().partition(" ")
             if scheme.lower() != "bearer" or not token.strip():
                 raise errors.IdentityRefused(
-                    f"{scheme[:20]!r} lets nobody in here; `Authorization: Bearer TOKEN` does, and p2pfs-cli token "
+                    f"{scheme[:20]!r} is not supported; send `Authorization: Bearer TOKEN`; p2pfs-cli token "
                     "prints one"
                 )
             return self._of_token(token.strip())  # browsers never add this header themselves, so there is no CSRF risk
@@ -74,7 +74,7 @@ class Authenticator:
         if not self.everybody or _is_local(name) or name in self._names:
             return self.everybody
         if not self._is_told:
-            log.warning("who comes without a token may not read under the name %s; see [gateway] names", name[:200])
+            log.warning("anonymous clients may not read under the name %s; see [gateway] names", name[:200])
             self._is_told = True
         return Right(0)
 
@@ -115,6 +115,6 @@ def _check_origin(request: Request, has_cookie: bool) -> None:
     is_ours = host == request.host and scheme in ("https", request.scheme)  # a proxy may have terminated TLS
     if not is_ours or request.headers.get("Sec-Fetch-Site", "same-origin") != "same-origin":
         raise errors.Forbidden(
-            f"a page of {(origin or 'an unnamed site')[:200]} may change nothing at {request.host}; programs send a "
+            f"a page from {(origin or 'an unnamed site')[:200]} may not write to {request.host}; programs send a "
             "token"
         )

@@ -117,7 +117,7 @@ class NodeClient(Client):
         """Let the node write to the client's socket for as long as the client keeps up. Return the bytes sent."""
         end = self._calls.parts(self._deadline(), Poured, "POUR", ref, offset, length, fds=(client.fileno(),)).end
         if end.is_gone:
-            raise ConnectionError("the client went away")
+            raise ConnectionError("the client disconnected")
         return end.sent
 
     def may_show(self, name: str) -> bool:

@@ -108,7 +108,7 @@ class Upload:
 
     def _finish(self) -> None:
         if self._wanted is not None and (found := self._digest.hexdigest()) != self._wanted:
-            raise errors.Corrupt(f"what came has the SHA-256 {found}, not {self._wanted}; nothing was stored")
+            raise errors.Corrupt(f"the body has the SHA-256 {found}, not {self._wanted}; nothing was stored")
         self._check()
 
 
@@ -118,9 +118,9 @@ def check_form(request: Request) -> None:
     if "Content-Length" not in headers and "Transfer-Encoding" not in headers:
         raise errors.UsageError("the request has no body; curl -T FILE sends one")
     if (request.mimetype or "").startswith("multipart/"):
-        raise errors.UsageError("send the file itself as the body (curl -T FILE), not a form with it")
+        raise errors.UsageError("send the file itself as the body (curl -T FILE), not a multipart form")
     if headers.get("Content-Encoding", "identity") != "identity" or "Content-Range" in headers:
-        raise errors.UsageError("send all of the file, and without Content-Encoding: what comes is kept as it comes")
+        raise errors.UsageError("send the whole file without Content-Encoding: the body is stored as is")
 
 
 def wanted_sha256(request: Request, given: str | None) -> str | None:
@@ -131,7 +131,7 @@ def wanted_sha256(request: Request, given: str | None) -> str | None:
             with contextlib.suppress(binascii.Error):
                 found.add(base64.b64decode(digest).hex())
     if len(found) > 1:
-        raise errors.UsageError(f"one body has one SHA-256, not {' and '.join(sorted(found))}")
+        raise errors.UsageError(f"conflicting SHA-256 values: {' and '.join(sorted(found))}")
     return next(iter(found), None)
 
 
@@ -145,19 +145,19 @@ def holding(request: Request, node: NodeClient, name: str) -> Iterator[Callable[
         yield lambda: None
         return
     if not name:
-        raise errors.UsageError("a condition is about a name, and there is none")
+        raise errors.UsageError("a conditional request requires a name")
 
     def check() -> None:
         newest = next(iter(node.page(1, name=name).pins), None)
         cid = "" if newest is None else str(newest.cid)
         failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
         if failed == "If-None-Match":
-            raise ConditionFailed(f"{name!r} is there already: {cid}")
+            raise ConditionFailed(f"{name!r} already exists: {cid}")
         if failed is not None:
-            raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which is not what If-Match says")
+            raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which does not match If-Match")
 
     if name in _claimed:
-        raise ConditionFailed(f"somebody else stores {name!r} just now")
+        raise ConditionFailed(f"another request is storing {name!r}")
     _claimed.add(name)
     try:
         check()

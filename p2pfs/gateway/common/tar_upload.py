@@ -27,7 +27,7 @@ PIECE_BYTES = 64 * 1024
 def store_folder(request: Request, node: NodeClient, name: str, role: str) -> Stored:
     """Store the tar under a name. Raises UsageError if it is invalid or has an entry that a directory cannot hold."""
     if not name:
-        raise errors.UsageError("name says what the folder is called")
+        raise errors.UsageError("the parameter name is required")
     upload = Upload(request.environ["wsgi.input"])
     with node.storing({"name": name, "role": role}) as out:
         out.record("DIR", b"-")
@@ -37,7 +37,7 @@ def store_folder(request: Request, node: NodeClient, name: str, role: str) -> St
                 for entry in tar:
                     tree.add(tar, entry)
         except (tarfile.TarError, UnicodeError, EOFError, ValueError, OverflowError) as error:
-            raise errors.UsageError(f"the body is no whole tar: {error}") from None
+            raise errors.UsageError(f"the body is not a complete tar archive: {error}") from None
         while upload.read(PIECE_BYTES):
             pass  # drain the padding after the archive, which also detects a disconnect
         tree.leave(0)

@@ -114,10 +114,10 @@ def parse_ranges(header: str, size: int) -> list[Stretch] | None:
         return None
     parts = [part for it in text.split(",") if (part := it.strip(" \t"))]
     if not parts:
-        raise errors.UsageError("the header Range has no range")
+        raise errors.UsageError("the Range header is empty")
     found = [stretch for part in parts if (stretch := _stretch(part, size)) is not None]
     if not found:
-        raise Unsatisfiable(f"no byte is in the range {text[:80]!r}: there are {size}")
+        raise Unsatisfiable(f"no byte is in the range {text[:80]!r}: the size is {size}")
     return found if size else None  # a suffix of an empty file is satisfiable, but Content-Range cannot express it
 
 
@@ -141,7 +141,7 @@ def single_range(headers: Headers, current: Validators, size: int) -> Stretch | 
 def _stretch(part: str, size: int) -> Stretch | None:
     match = _RANGE.fullmatch(part)
     if match is None or part == "-":
-        raise errors.UsageError(f"{part[:80]!r} is no range; one is bytes=FIRST-LAST, FIRST- or -COUNT")
+        raise errors.UsageError(f"{part[:80]!r} is not a valid range; use bytes=FIRST-LAST, FIRST- or -COUNT")
     first, last = (_number(digits) if digits else None for digits in match.groups())
     if first is None:
         return Stretch(max(0, size - last), size) if last else None

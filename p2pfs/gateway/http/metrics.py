@@ -9,13 +9,13 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, generate_la
 
 REGISTRY = CollectorRegistry()
 REQUESTS = Counter(
-    "p2pfs_http_requests", "HTTP requests answered, by room, method and status", ["room", "method", "status"],
+    "p2pfs_http_requests", "HTTP requests served, by route group, method and status", ["room", "method", "status"],
     registry=REGISTRY,
 )
 SECONDS = Histogram(
-    "p2pfs_http_seconds", "Until the first byte of an HTTP answer, by room", ["room"], registry=REGISTRY,
+    "p2pfs_http_seconds", "Time to first byte of an HTTP response, by route group", ["room"], registry=REGISTRY,
 )
-SENT = Counter("p2pfs_http_sent_bytes", "Bytes of HTTP answers that went out, by room", ["room"], registry=REGISTRY)
+SENT = Counter("p2pfs_http_sent_bytes", "Bytes sent in HTTP responses, by route group", ["room"], registry=REGISTRY)
 ROOM = "p2pfs.room"
 """The WSGI environ key that holds the name of the route that handled the request."""
 METHODS = {"GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS"}

@@ -78,17 +78,17 @@ def parse_head(data: bytes) -> Head:
         raise ValueError(str(error)) from None
     method, version = parser.get_method().decode(), parser.get_http_version()
     if version not in ("1.0", "1.1") or method == "CONNECT":
-        raise ValueError(f"HTTP/1.1 is spoken here, not {method} in HTTP/{version}")
+        raise ValueError(f"only HTTP/1.1 is supported, not {method} in HTTP/{version}")
     if len(reading.target) > MAX_TARGET_BYTES:
-        raise TargetTooLong(f"the address has {len(reading.target)} bytes, at most {MAX_TARGET_BYTES} are taken")
+        raise TargetTooLong(f"the URL has {len(reading.target)} bytes; the limit is {MAX_TARGET_BYTES}")
     if len(reading.fields) > MAX_FIELDS:
-        raise ValueError(f"the head is too long: over {MAX_FIELDS} fields")
+        raise ValueError(f"the header is too long: over {MAX_FIELDS} fields")
     fields: dict[str, str] = {}
     for raw_name, raw_value in reading.fields:
         name, value = raw_name.decode("latin-1").lower(), raw_value.decode("latin-1").strip(" \t")
         fields[name] = fields[name] + _SEPARATORS.get(name, ",") + value if name in fields else value
     if fields.get("transfer-encoding", "chunked").lower() != "chunked":
-        raise ValueError("no other Transfer-Encoding than chunked is taken")
+        raise ValueError("only the chunked Transfer-Encoding is supported")
     if version == "1.0" and "transfer-encoding" in fields:  # RFC 9112, 6.1
         raise ValueError("HTTP/1.0 has no Transfer-Encoding")
     if version == "1.1" and "host" not in fields:  # RFC 9112, 3.2
@@ -145,13 +145,13 @@ class RequestReader:
             start = max(0, len(ahead) - 2)
             end = end or time.monotonic() + HEAD_S
             if (left_s := end - time.monotonic()) <= 0:
-                raise TimeoutError("no whole head came in time")
+                raise TimeoutError("timed out reading the request header")
             self._sock.settimeout(left_s)
             if not (piece := self._sock.recv(READ_BYTES)):
-                raise ConnectionError("the client went away within a head")
+                raise ConnectionError("the client disconnected while sending the header")
             ahead += piece
         if found is None or found.end() > MAX_HEAD_BYTES:
-            raise ValueError(f"the head is too long: over {MAX_HEAD_BYTES} bytes")
+            raise ValueError(f"the header is too long: over {MAX_HEAD_BYTES} bytes")
         data = bytes(ahead[: found.end()])
         del ahead[: found.end()]
         self._sock.settimeout(BODY_S)
@@ -166,7 +166,7 @@ class RequestReader:
             self._sock.settimeout(BODY_S)
             piece = self._sock.recv(size)
         if not piece:
-            raise ConnectionError("the client went away within a body")
+            raise ConnectionError("the client disconnected while sending the body")
         return piece
 
     def line(self) -> bytes:
@@ -176,7 +176,7 @@ class RequestReader:
             stop = self._ahead.find(b"\n") + 1
             line += self.take(stop or max(1, len(self._ahead)))
             if len(line) > MAX_LINE_BYTES:
-                raise ValueError("the body is not in chunks")
+                raise ValueError("invalid chunked encoding")
         if not line.endswith(b"\r\n"):
             raise ValueError("a line of the chunked body does not end in CRLF")
         return line[:-2]
@@ -224,22 +224,22 @@ class Body:
             if not self._is_chunked:
                 self.is_over = True
             elif self._incoming.line():
-                raise ValueError("a chunk of the body is longer than it says")
+                raise ValueError("a chunk of the body exceeds its declared size")
         return piece
 
     def _begin_chunk(self) -> int:
         found = _CHUNK.fullmatch(self._incoming.line())
         if found is None:
-            raise ValueError("the body is not in chunks")
+            raise ValueError("invalid chunked encoding")
         self._left = int(found[1], 16)
         if not self._left:
             for _ in range(MAX_FIELDS + 1):
                 if not (line := self._incoming.line()):
                     break
                 if not _TRAILER.fullmatch(line):
-                    raise ValueError("what follows the last chunk is no header field")
+                    raise ValueError("invalid trailer field after the last chunk")
             else:
-                raise ValueError(f"over {MAX_FIELDS} fields behind the body")
+                raise ValueError(f"over {MAX_FIELDS} trailer fields")
             self.is_over = True
         return self._left
 

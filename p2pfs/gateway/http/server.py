@@ -97,7 +97,7 @@ class HttpServer:
                 sock = self._tls.wrap_socket(sock, server_side=True)
             HttpConnection(self, sock, address).run()
         except OSError as error:
-            log.debug("%s is gone: %s", address, error)
+            log.debug("%s disconnected: %s", address, error)
         finally:
             sock.close()
             self._seats.release()
@@ -142,7 +142,7 @@ class HttpConnection:
         try:
             head = self._incoming.head()
         except ValueError as error:
-            log.debug("%s sent what is no request: %s", self._client, error)
+            log.debug("%s sent a malformed request: %s", self._client, error)
             status = "414 URI Too Long" if isinstance(error, TargetTooLong) else "400 Bad Request"
             send(self._sock, _BAD.format(status, len(str(error)) + 1, error).encode("ascii", "replace"))
             self._linger()
@@ -259,7 +259,7 @@ class ResponseWriter:
         """Respond with 500, or reset the connection if the response has started, so that it cannot look complete."""
         self.is_last = True
         if self.sent:
-            log.info("%s: an answer was cut off: %s", self, error)
+            log.info("%s: a response was cut off: %s", self, error)
             with contextlib.suppress(OSError):
                 self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close with RST
         else:

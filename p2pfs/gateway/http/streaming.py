@@ -38,14 +38,14 @@ def send(sock: socket.socket, data: bytes | bytearray | memoryview, is_begin: bo
     """
     flags = socket.MSG_MORE if is_begin and not isinstance(sock, ssl.SSLSocket) else 0
     if offer(sock, data, STALL_S, math.inf, flags) < len(data):
-        raise TimeoutError("the client takes nothing")
+        raise TimeoutError("the client stopped reading")
 
 
 def _await_room(sock: socket.socket) -> None:
     poll = select.poll()  # select.select fails for descriptors from 1024 on
     poll.register(sock, select.POLLOUT)
     if not poll.poll(1000 * STALL_S):
-        raise TimeoutError("the client takes nothing")
+        raise TimeoutError("the client stopped reading")
 
 
 class Stretch(Iterator[bytes]):
@@ -102,7 +102,7 @@ class Content:
             if sent < len(piece):
                 return False
         if left:
-            raise errors.ProtocolError(f"{length} bytes were asked for, {length - left} came")
+            raise errors.ProtocolError(f"{length} bytes were requested, {length - left} received")
         return True
 
     def __iter__(self) -> Iterator[bytes]:

@@ -44,7 +44,7 @@ class Shape(NamedTuple):
             ("car-dups", wish.parameters.get("dups", "n"), ("y", "n")),
         ):
             if value not in known:
-                raise errors.UsageError(f"{name}={value[:40]!r} is not offered, only {', '.join(known)}")
+                raise errors.UsageError(f"{name}={value[:40]!r} is not supported; use {', '.join(known)}")
         return cls(scope, part, wish.parameters.get("dups") == "y")
 
 

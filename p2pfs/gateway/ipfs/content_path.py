@@ -53,6 +53,6 @@ def parse(words: list[str]) -> ContentPath:
         elif part not in ("", "."):
             names.append(part)
     if not names:
-        raise errors.UsageError("a CID is wanted: /ipfs/CID or /ipfs/CID/path")
+        raise errors.UsageError("a CID is required: /ipfs/CID or /ipfs/CID/path")
     root = CID.parse(names[0])
     return ContentPath(f"/ipfs/{escaped(names[0])}", root, tuple(names[1:]), parts[-1] in ("", ".", ".."))

@@ -117,4 +117,4 @@ def _everything(load: Load, root: CID) -> Iterator[Visit]:
         waiting += [(child, size, depth + 1) for child, size in reversed(dag.children(cid, branch.fetch(load, cid)))]
         if len(waiting) > dag.MAX_PENDING:
             raise errors.Malformed(f"{root} is too wide and deep at once")
-    raise errors.Malformed(f"{root} has more than {dag.MAX_BLOCKS} blocks, counted as often as they are linked to")
+    raise errors.Malformed(f"{root} has more than {dag.MAX_BLOCKS} blocks, counting repeated links")

@@ -43,7 +43,7 @@ def choose(query: Mapping[str, str], accept: str) -> RequestedFormat:
     accepted = _accepted(accept)
     name = query.get("format")
     if name is not None and name not in MEDIA_TYPES:
-        raise errors.UsageError(f"there is no format={name[:40]!r}, only {', '.join(MEDIA_TYPES)}")
+        raise errors.UsageError(f"unsupported format={name[:40]!r}; use {', '.join(MEDIA_TYPES)}")
     chosen = name or next(iter(accepted), None)
     parameters = dict(accepted.get(chosen, {})) if chosen else {}
     if chosen == "car":

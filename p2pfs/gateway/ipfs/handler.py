@@ -68,7 +68,7 @@ def _guarded(visit: RequestContext, find: Callable[[], tuple[ContentPath, bool]]
         if request.method == "OPTIONS":  # a CORS preflight carries no token
             response = Response(status=204, headers={"Allow": headers.METHODS})
         elif request.method not in ("GET", "HEAD"):
-            response = Response("here is only to be read\n", 405, headers={"Allow": headers.METHODS})
+            response = Response("this gateway is read-only\n", 405, headers={"Allow": headers.METHODS})
         else:
             visit.need(Right.READ)
             wish = choose(request.args, request.headers.get("Accept", ""))
@@ -112,7 +112,7 @@ def _answer(asked: _Asked) -> Response:
     visit, place, wish, is_fixed = asked
     request = visit.request
     if "Service-Worker" in request.headers and not (place.names or place.is_folder):
-        raise errors.UsageError("a service worker for this path would rule over other content, too")
+        raise errors.UsageError("a service worker for this path would also control other content")
     made = _MAKERS.get(wish.format or "", _of_content)(asked)
     if isinstance(made, Response):
         return made

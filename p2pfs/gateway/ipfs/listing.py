@@ -36,7 +36,7 @@ def number(text: str | None) -> int:
     if text is None:
         return 1
     if not (text.isascii() and text.isdigit() and len(text) < 10 and int(text)):
-        raise errors.UsageError(f"page={text[:40]!r} is no page; they begin at 1")
+        raise errors.UsageError(f"page={text[:40]!r} is invalid; pages start at 1")
     return int(text)
 
 

@@ -38,7 +38,7 @@ class EntityBytes(NamedTuple):
         """Parse the parameter's value. Raises UsageError."""
         match = _ENTITY_BYTES.fullmatch(text)
         if match is None:
-            raise errors.UsageError(f"entity-bytes={text[:80]!r} is no range; one is FROM:TO, both whole numbers, or *")
+            raise errors.UsageError(f"entity-bytes={text[:80]!r} is invalid; use FROM:TO, both integers, or *")
         first, last = int(match[1]), None if match[2] == "*" else int(match[2])
         if last is not None and (first < 0) == (last < 0) and last < first:
             raise errors.UsageError(f"entity-bytes={text} ends before it begins")

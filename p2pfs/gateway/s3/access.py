@@ -43,7 +43,7 @@ def need(asked: S3Request, right: Right, action: str, bucket: str, key: str = ""
     A Deny takes effect on every gateway within a second of being written.
     """
     if asked.headers.get(EXPECTED_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
-        raise S3Error("AccessDenied", f"{EXPECTED_OWNER}: all buckets are of {acls.OWNER_ID}")
+        raise S3Error("AccessDenied", f"{EXPECTED_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
     _authorize(_check(asked, action, bucket, key, version_id), right)
 
 
@@ -141,7 +141,7 @@ def _authorize_loss_of_settings(asked: S3Request, bucket: Bucket) -> None:
     """Deleting a bucket removes its settings, so the caller must be allowed to remove them."""
     is_admin = asked.lack(Right.ADMINISTER, bucket.name) is None
     if bucket.quota and (not is_admin or asked.only_bucket):
-        raise S3Error("AccessDenied", "Deleting a bucket with a quota takes an admin key for all buckets")
+        raise S3Error("AccessDenied", "Deleting a bucket with a quota requires an admin key for all buckets")
     if is_admin:
         return
     plain = Bucket(bucket.name, bucket.seq, bucket.at)
@@ -150,7 +150,7 @@ def _authorize_loss_of_settings(asked: S3Request, bucket: Bucket) -> None:
         if bucket.lock == {"is_on": True}:
             plain = replace(plain, lock=bucket.lock, versioning=bucket.versioning)
     if settings := [name for name, value in vars(bucket).items() if value != getattr(plain, name)]:
-        raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) takes the role admin")
+        raise S3Error("AccessDenied", f"Deleting a bucket with settings ({', '.join(settings)}) needs the role admin")
 
 
 def need_some(asked: S3Request, right: Right) -> None:
@@ -207,9 +207,9 @@ def opening(asked: S3Request, bucket: Bucket, acl: str) -> str:
     if bucket.ownership == "BucketOwnerEnforced":
         raise S3Error("AccessControlListNotSupported", "The bucket has no ACLs")
     if bucket.block.get("BlockPublicAcls"):
-        raise S3Error("AccessDenied", "The bucket's public access block forbids ACLs that open something")
+        raise S3Error("AccessDenied", "The bucket's public access block forbids public ACLs")
     if not (bucket.acl or asked.lack(Right.ADMINISTER, bucket.name) is None or _policy_permits_acl(asked, bucket)):
-        raise S3Error("AccessDenied", "A public ACL takes the role admin, unless the bucket's ACL or policy is public "
+        raise S3Error("AccessDenied", "A public ACL needs the role admin, unless the bucket's ACL or policy is public "
                                       "for this key")
     return acl
 

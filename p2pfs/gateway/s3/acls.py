@@ -74,7 +74,7 @@ def of_request(headers: Mapping[str, str], body: bytes) -> str:
 def _grant(item: Element) -> tuple[str, str]:
     grantees = [text for name in ("URI", "ID", "EmailAddress") if (text := value_at(item, f"Grantee/{name}"))]
     if len(grantees) != 1 or value_at(item, "Permission") not in _HEADERS.values():
-        raise S3Error("MalformedXML", f"A Grant has one grantee and a Permission: {', '.join(_HEADERS.values())}")
+        raise S3Error("MalformedXML", f"A Grant must have one grantee and a Permission: {', '.join(_HEADERS.values())}")
     return grantees[0], value_at(item, "Permission")
 
 

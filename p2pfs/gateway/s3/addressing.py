@@ -66,4 +66,4 @@ def _decoded(raw: str) -> str:
     try:
         return unquote_to_bytes(raw.encode("latin-1")).decode()
     except UnicodeError:
-        raise S3Error("InvalidURI", "The path is no UTF-8") from None
+        raise S3Error("InvalidURI", "The path is not UTF-8") from None

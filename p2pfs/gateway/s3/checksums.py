@@ -154,7 +154,7 @@ def combine(algorithm: Algorithm, kind: str, parts: Sequence[Part]) -> str:
     """
     if kind == COMPOSITE:
         return f"{encode(_of_all(algorithm, (part.digest for part in parts)))}-{len(parts)}"
-    assert algorithm.crc is not None and kind == FULL_OBJECT, f"{algorithm.name} is never {kind}"
+    assert algorithm.crc is not None and kind == FULL_OBJECT, f"{algorithm.name} does not support {kind}"
     value = 0
     for part in parts:
         value = algorithm.crc.join(value, int.from_bytes(part.digest, "big"), part.size)

@@ -78,4 +78,4 @@ def _read(how: Callable[[str], T], text: str) -> T:
     try:
         return how(text)
     except (ValueError, OverflowError):
-        raise S3Error("InvalidArgument", f"A condition cannot be read: {text[:80]}") from None
+        raise S3Error("InvalidArgument", f"Malformed condition: {text[:80]}") from None

@@ -69,7 +69,7 @@ class Form:
             while isinstance(event := self._decoder.next_event(), NeedData):
                 self._decoder.receive_data(self._source.read(_PIECE_BYTES) or None)
         except (ValueError, RequestEntityTooLarge) as error:
-            raise S3Error("MalformedPOSTRequest", f"The body is no form with a file: {error}") from None
+            raise S3Error("MalformedPOSTRequest", f"The body is not a form with a file: {error}") from None
         return event
 
 

@@ -23,7 +23,7 @@ def of_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
     """Return the lock that an upload's headers request. Raises S3Error InvalidArgument."""
     mode, until, hold = headers.get(MODE), headers.get(UNTIL), headers.get(HOLD, "OFF")
     if (mode is None) != (until is None):
-        raise S3Error("InvalidArgument", f"{MODE} and {UNTIL} go together", ArgumentName=MODE)
+        raise S3Error("InvalidArgument", f"{MODE} and {UNTIL} must be given together", ArgumentName=MODE)
     if hold not in _HOLDS:
         raise S3Error("InvalidArgument", f"{HOLD} is ON or OFF", ArgumentName=HOLD, ArgumentValue=hold)
     if mode is None or until is None:
@@ -57,13 +57,13 @@ def read_configuration(body: bytes) -> dict[str, Any]:
     root = read(body, "ObjectLockConfiguration", "ObjectLockEnabled Rule Rule/DefaultRetention "
                 "Rule/DefaultRetention/Mode Rule/DefaultRetention/Days Rule/DefaultRetention/Years")
     if value_at(root, "ObjectLockEnabled") != "Enabled":
-        raise S3Error("MalformedXML", "ObjectLockEnabled is Enabled")
+        raise S3Error("MalformedXML", "ObjectLockEnabled must be Enabled")
     rule = root.find("Rule/DefaultRetention")
     if rule is None:
         return {"is_on": True}
     units = [name for name in ("Days", "Years") if rule.find(name) is not None]
     if len(units) != 1 or value_at(rule, "Mode") not in MODES:
-        raise S3Error("MalformedXML", f"DefaultRetention has a Mode, {' or '.join(MODES)}, and either Days or Years")
+        raise S3Error("MalformedXML", f"DefaultRetention needs a Mode, {' or '.join(MODES)}, and either Days or Years")
     if value_at(rule, units[0]).startswith("-"):
         raise S3Error("InvalidRetentionPeriod")
     length = number_at(rule, units[0])
@@ -87,19 +87,19 @@ def read_hold(body: bytes) -> dict[str, Any]:
     """Parse a LegalHold document; the result is empty for OFF. Raises S3Error MalformedXML."""
     status = value_at(read(body, "LegalHold", "Status"), "Status")
     if status not in _HOLDS:
-        raise S3Error("MalformedXML", "Status is ON or OFF")
+        raise S3Error("MalformedXML", "Status must be ON or OFF")
     return _HOLDS[status]
 
 
 def _retention(mode: str, until: str, now_ms: int) -> dict[str, Any]:
     """Validate a retention mode and date. Raises ValueError."""
     if mode not in MODES:
-        raise ValueError(f"A retention's mode is {' or '.join(MODES)}")
+        raise ValueError(f"The retention mode must be {' or '.join(MODES)}")
     try:
         time = datetime.fromisoformat(until)
         until_ms = int((time.astimezone(UTC) if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000)
     except (OverflowError, ValueError):
-        raise ValueError("The date of a retention is written like 2030-01-31T12:00:00Z") from None
+        raise ValueError("The retention date must have the form 2030-01-31T12:00:00Z") from None
     if until_ms <= now_ms:
         raise ValueError("The date of a retention must be in the future")
     return {"mode": mode, "until": until_ms}

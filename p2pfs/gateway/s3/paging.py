@@ -150,7 +150,7 @@ def wish_buckets(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListBuckets, whose limit defaults to MAX_BUCKETS. Raises S3Error InvalidArgument."""
     text, token = query.get("max-buckets") or str(MAX_BUCKETS), query.get("continuation-token")
     if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) <= MAX_BUCKETS):
-        raise S3Error("InvalidArgument", f"max-buckets is a whole number from 1 to {MAX_BUCKETS}",
+        raise S3Error("InvalidArgument", f"max-buckets must be a whole number from 1 to {MAX_BUCKETS}",
                       ArgumentName="max-buckets", ArgumentValue=text)
     return ListRequest(query.get("prefix", ""), "", _opened(token) if token else "", int(text))
 
@@ -166,7 +166,7 @@ def wish_versions(query: Mapping[str, str]) -> ListRequest:
 def _wish(query: Mapping[str, str], marker: str) -> ListRequest:
     text = query.get("max-keys", "") or str(MAX_ENTRIES)
     if not _COUNT.fullmatch(text):
-        raise S3Error("InvalidArgument", "max-keys is a whole number from 0 to 2147483647",
+        raise S3Error("InvalidArgument", "max-keys must be a whole number from 0 to 2147483647",
                       ArgumentName="max-keys", ArgumentValue=text)
     return ListRequest(query.get("prefix", ""), query.get("delimiter", ""), marker, min(int(text), MAX_ENTRIES))
 

@@ -102,7 +102,7 @@ class Payload:
         digests = self.digests
         for promise in (*self._promises, *_promises(trailer)):
             if digests[promise.algorithm] != promise.digest:
-                raise S3Error(promise.code, f"{promise.header} is not that of the content that came")
+                raise S3Error(promise.code, f"{promise.header} does not match the received content")
 
 
 # --- header parsing ------------------------------------------------------------------------------------------------
@@ -131,7 +131,7 @@ def _kind(headers: Mapping[str, str]) -> _Kind:
     if said in _KINDS:
         return _KINDS[said]
     if said.startswith("STREAMING-AWS4-ECDSA"):
-        raise S3Error("NotImplemented", "Bodies signed with ECDSA (SigV4A) are not taken")
+        raise S3Error("NotImplemented", "Bodies signed with ECDSA (SigV4A) are not supported")
     if said and not _SHA256.fullmatch(said):
         raise S3Error("InvalidArgument", f"x-amz-content-sha256 must be a SHA-256 or one of {', '.join(_KINDS)}",
                       ArgumentName="x-amz-content-sha256", ArgumentValue=said)
@@ -179,7 +179,7 @@ def _digest(fields: Mapping[str, str], name: str, row: Algorithm, code: str) -> 
     except ValueError:
         digest = b""
     if len(digest) != len(row.new().digest()):
-        raise S3Error(code, f"The value of {name} is no {row.name} in base64")
+        raise S3Error(code, f"The value of {name} is not a {row.name} in base64")
     return digest
 
 
@@ -248,7 +248,7 @@ class _Chunks:
             self._sha256.update(piece)
         if not self._left:
             if self._line():
-                raise S3Error("InvalidRequest", "A chunk of the body is longer than it says")
+                raise S3Error("InvalidRequest", "A chunk of the body exceeds its declared size")
             self._verify()
         return piece
 
@@ -273,7 +273,7 @@ class _Chunks:
             return 0
         match = _CHUNK.fullmatch(self._line())
         if match is None or bool(self._key) != bool(match[2]):
-            raise S3Error("InvalidRequest", "The body is not in chunks as x-amz-content-sha256 says")
+            raise S3Error("InvalidRequest", "The body is not chunked as x-amz-content-sha256 declares")
         self._left = int(match[1], 16)
         self._said = (match[2] or b"").decode()
         self._sha256 = hashlib.sha256()
@@ -298,7 +298,7 @@ class _Chunks:
         while b"\n" not in self._ahead:
             more = self._source.read(_AHEAD_BYTES) if len(self._ahead) <= MAX_LINE_BYTES else b""
             if not more:
-                raise S3Error("IncompleteBody", "The body ended between two chunks, or is not in chunks")
+                raise S3Error("IncompleteBody", "The body ended between two chunks, or is not chunked")
             self._ahead += more
         line, _, self._ahead = self._ahead.partition(b"\n")
         if not line.endswith(b"\r"):
@@ -319,5 +319,5 @@ def _parse_trailer(text: str) -> dict[str, str]:
 
 def _compare(said: str, right: str) -> None:
     if not hmac.compare_digest(said.encode("latin-1"), right.encode()):
-        raise S3Error("SignatureDoesNotMatch", "The signature of a chunk of the body is not right",
+        raise S3Error("SignatureDoesNotMatch", "The signature of a chunk of the body does not match",
                       SignatureProvided=said)

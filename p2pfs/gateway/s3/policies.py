@@ -89,7 +89,7 @@ class Statement(NamedTuple):
     def errors(self, bucket: str, role_of: RoleOf) -> Iterator[str]:
         """Yield the reasons why this statement is invalid in a new policy for the bucket."""
         if len(self.actions) > 1 or len(self.resources) > 1:
-            yield "A statement has either Action or NotAction, and either Resource or NotResource"
+            yield "A statement needs either Action or NotAction, and either Resource or NotResource"
         for pattern in (it for patterns in self.actions.values() for it in patterns):
             if not any(matches(f"s3:{it}".lower(), pattern) for it in ON_BUCKETS | ON_OBJECTS):
                 yield f"Policy has invalid action {pattern}"
@@ -119,7 +119,7 @@ class Statement(NamedTuple):
             yield f"Invalid principal in policy: {principal} is not an existing access key or an account"
         if self.is_allow and role != "admin":
             for action in sorted(filter(self.names, BUCKET_CHANGES)):
-                yield f"A policy cannot allow s3:{action}: that takes an access key with the role admin"
+                yield f"A policy cannot allow s3:{action}: that requires an access key with the role admin"
 
 
 def _access_key(principal: str) -> str:
@@ -192,7 +192,7 @@ def validate(policy: str, bucket: str, role_of: RoleOf) -> None:
     if unknown := document.keys() - {"Version", "Id", "Statement"}:
         raise _malformed(f"Unknown element {min(unknown)}")
     if document.get("Version", VERSIONS[0]) not in VERSIONS:
-        raise _malformed(f"Version is {' or '.join(VERSIONS)}")
+        raise _malformed(f"Version must be {' or '.join(VERSIONS)}")
     role_of = functools.cache(role_of)
     for statement in statements:
         for error in statement.errors(bucket, role_of):
@@ -230,10 +230,10 @@ def _statement(it: dict[str, Any], has_variables: bool) -> Statement:
     if unknown := it.keys() - _ELEMENTS:
         raise _malformed(f"Unsupported element {min(unknown)} in a statement")
     if it.get("Effect") not in ("Allow", "Deny"):
-        raise _malformed("Effect is Allow or Deny")
+        raise _malformed("Effect must be Allow or Deny")
     principal = {"AWS": "*"} if it.get("Principal") == "*" else it.get("Principal")
     if not isinstance(principal, dict) or principal.keys() != {"AWS"}:
-        raise _malformed('Principal is "*", or {"AWS": access keys}')
+        raise _malformed('Principal must be "*", or {"AWS": access keys}')
     return Statement(
         it["Effect"] == "Allow", tuple(_texts(principal["AWS"], "Principal")),
         {is_not: [as_pattern(text.lower()) for text in texts] for is_not, texts in _either(it, "Action")},

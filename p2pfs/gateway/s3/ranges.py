@@ -38,7 +38,7 @@ def select_range(asked: S3Request, found: Object, headers: dict[str, str]) -> tu
 
 def _part(text: str, found: Object) -> Stretch:
     if not re.fullmatch("[0-9]{1,20}", text) or not 1 <= int(text) <= MAX_PARTS:
-        raise S3Error("InvalidArgument", f"partNumber is a whole number from 1 to {MAX_PARTS}",
+        raise S3Error("InvalidArgument", f"partNumber must be a whole number from 1 to {MAX_PARTS}",
                       ArgumentName="partNumber")
     number, sizes = int(text), found.part_sizes or [found.length]
     if number > len(sizes):

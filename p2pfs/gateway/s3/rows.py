@@ -190,7 +190,7 @@ def _dump(row: Any, *without: str) -> str:
     kept = {name: value for name, value in vars(row).items() if value and name not in without}
     text = wire.dump_json(kept).decode()
     if len(text) > MAX_VALUE_BYTES:
-        raise S3Error("MetadataTooLarge", f"{len(text)} bytes would be kept beside content; {MAX_VALUE_BYTES} fit")
+        raise S3Error("MetadataTooLarge", f"{len(text)} bytes of metadata; the limit is {MAX_VALUE_BYTES}")
     return text
 
 

@@ -129,7 +129,7 @@ def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], n
     authorization = headers.get("authorization", "")
     ways = [bool(authorization), "X-Amz-Algorithm" in names, "AWSAccessKeyId" in names]
     if sum(ways) > 1:
-        raise S3Error("InvalidArgument", "A request is signed once: in the header Authorization, or in the URL",
+        raise S3Error("InvalidArgument", "Sign either in the Authorization header or in the URL, not both",
                       ArgumentName="Authorization", ArgumentValue=authorization)
     if "X-Amz-Algorithm" in names:
         return _v4_in_url(request)
@@ -143,7 +143,7 @@ def read_claim(method: str, path: str, query: str, headers: Mapping[str, str], n
     if kind == "AWS":
         return _v2_in_header(request, rest)
     _refuse_ecdsa(kind)
-    raise S3Error("InvalidArgument", f"Unsupported authorization type: {_V4} is wanted",
+    raise S3Error("InvalidArgument", f"Unsupported authorization type: {_V4} is required",
                   ArgumentName="Authorization", ArgumentValue=authorization)
 
 
@@ -151,11 +151,11 @@ def read_form(fields: Mapping[str, str]) -> Claim:
     """Extract the signature of a form's POST policy. `fields` has lowercase names. Raises S3Error."""
     policy = fields.get("policy", "")
     if not (policy and policy.isascii()):
-        raise S3Error("AccessDenied", "A form needs a policy that is signed")
+        raise S3Error("AccessDenied", "A form needs a signed policy")
     if "x-amz-signature" not in fields:
         access_key, signature = fields.get("awsaccesskeyid", ""), fields.get("signature", "")
         if not signature:
-            raise S3Error("InvalidArgument", "A form with a policy has a signature, too", ArgumentName="signature")
+            raise S3Error("InvalidArgument", "A form with a policy must have a signature", ArgumentName="signature")
         return Claim(access_key, 2, False, None, "", policy, "", _as_header(signature))
     if fields.get("x-amz-algorithm") != _V4:
         raise S3Error("InvalidArgument", f"x-amz-algorithm must be {_V4}", ArgumentName="x-amz-algorithm")
@@ -220,10 +220,10 @@ def _v4_in_url(request: _Request) -> Claim:
         raise S3Error(code, f"The URL has no {' and no '.join(missing)}")
     time = _time(request.parameter("X-Amz-Date"))
     if time is None:
-        raise S3Error(code, "X-Amz-Date is written like 20260102T030405Z")
+        raise S3Error(code, "X-Amz-Date must have the form 20260102T030405Z")
     expires = request.parameter("X-Amz-Expires")
     if not (_SECONDS.fullmatch(expires.removeprefix("-")) and int(expires) <= MAX_EXPIRES_S):
-        raise S3Error(code, f"X-Amz-Expires is a number of seconds, up to {MAX_EXPIRES_S} (a week)")
+        raise S3Error(code, f"X-Amz-Expires must be a number of seconds, up to {MAX_EXPIRES_S} (a week)")
     access_key, scope = _credential(request.parameter("X-Amz-Credential"), time, code)
     if (time - request.now).total_seconds() > MAX_SKEW_S:
         raise S3Error("AccessDenied", "Request is not valid yet", ServerTime=_iso(request.now))
@@ -274,18 +274,18 @@ def _credential(text: str, time: datetime, code: str) -> tuple[str, str]:
     """Split a credential into the access key, which may contain slashes, and the scope."""
     parts = text.rsplit("/", 4)
     if len(parts) != 5 or not parts[0]:
-        raise S3Error(code, "The credential is written ACCESS_KEY/YYYYMMDD/REGION/s3/aws4_request")
+        raise S3Error(code, "The credential must be ACCESS_KEY/YYYYMMDD/REGION/s3/aws4_request")
     access_key, day, _, service, end = parts
     if day != _stamp(time)[:8]:
-        raise S3Error(code, f"The date of the credential, {day}, is not that of the request")
+        raise S3Error(code, f"The date of the credential, {day}, does not match the request")
     if (service, end) != ("s3", "aws4_request"):
-        raise S3Error(code, f"The credential is for {service}/{end}; s3/aws4_request is wanted")
+        raise S3Error(code, f"The credential is for {service}/{end}; s3/aws4_request is required")
     return access_key, "/".join(parts[1:])
 
 
 def _refuse_ecdsa(algorithm: str) -> None:
     if algorithm.startswith("AWS4-ECDSA"):
-        raise S3Error("NotImplemented", f"Signatures of {algorithm} (SigV4A) are not taken: {_V4} is")
+        raise S3Error("NotImplemented", f"Signatures of {algorithm} (SigV4A) are not supported: use {_V4}")
 
 
 # --- version 2 -----------------------------------------------------------------------------------------------------
@@ -293,7 +293,7 @@ def _refuse_ecdsa(algorithm: str) -> None:
 def _v2_in_header(request: _Request, text: str) -> Claim:
     access_key, _, signature = text.strip().rpartition(":")
     if not access_key:
-        raise S3Error("InvalidArgument", "AWS authorization header is invalid: AWS ACCESS_KEY:SIGNATURE is wanted",
+        raise S3Error("InvalidArgument", "AWS authorization header is invalid: AWS ACCESS_KEY:SIGNATURE is required",
                       ArgumentName="Authorization", ArgumentValue=text)
     _check_skew(_time_of_header(request.headers), request.now)
     date = "" if "x-amz-date" in request.headers else request.headers.get("date", "")

@@ -83,10 +83,10 @@ def read_key(headers: Mapping[str, str], names: str = NAMES) -> CustomerKey | No
 def check_key(mark: Mapping[str, Any], key: CustomerKey | None) -> None:
     """Raise S3Error InvalidRequest unless the key matches the stored check value, or both are absent."""
     if bool(mark) != (key is not None):
-        raise S3Error("InvalidRequest", "The object was stored with a key of the client's: it has to come along"
-                      if mark else "The object was stored without a key of the client's")
+        raise S3Error("InvalidRequest", "The object was stored with SSE-C: the request must include its key"
+                      if mark else "The object was stored without SSE-C")
     if key is not None and not key.has_made(mark):
-        raise S3Error("InvalidRequest", "The object was stored with another key")
+        raise S3Error("InvalidRequest", "The object was stored with a different key")
 
 
 # --- encryption ------------------------------------------------------------------------------------------------------

@@ -165,7 +165,7 @@ def read_versioning(body: bytes) -> str:
         raise S3Error("NotImplemented", "MFA delete is not implemented; nothing was changed")
     status = value_at(root, "Status")
     if status not in ("Enabled", "Suspended"):
-        raise S3Error("IllegalVersioningConfigurationException", "Status is Enabled or Suspended")
+        raise S3Error("IllegalVersioningConfigurationException", "Status must be Enabled or Suspended")
     return status
 
 
@@ -183,7 +183,7 @@ def check_tags(pairs: list[tuple[str, str]], most: int) -> dict[str, str]:
     """Validate tags and return them as a dict. Raises S3Error InvalidTag."""
     tags = dict(pairs)
     if len(tags) < len(pairs) or len(tags) > most:
-        raise S3Error("InvalidTag", f"There are up to {most} tags, each with a key of its own")
+        raise S3Error("InvalidTag", f"At most {most} tags are allowed, with unique keys")
     if any(not 0 < len(key) <= 128 or len(value) > 256 for key, value in pairs):
         raise S3Error("InvalidTag", "The key of a tag has 1 to 128 characters, its value up to 256")
     if any(_NO_XML.search(key + value) for key, value in pairs):
@@ -240,7 +240,7 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
         builder.end(tag)
 
     def refuse(*_: object) -> None:
-        raise S3Error("MalformedXML", "A document type is not allowed: neither are entities")
+        raise S3Error("MalformedXML", "DTDs and entities are not allowed")
 
     parser = expat.ParserCreate("utf-8", "}")
     parser.buffer_text = True
@@ -250,10 +250,10 @@ def read(body: bytes, name: str, elements: str | None = None) -> Element:
     try:
         parser.Parse(body, True)
     except expat.ExpatError as error:
-        raise S3Error("MalformedXML", f"The body is no XML: {error}") from None
+        raise S3Error("MalformedXML", f"The body is not valid XML: {error}") from None
     root = builder.close()
     if root.tag != name:
-        raise S3Error("MalformedXML", f"{name} is wanted, not {root.tag}")
+        raise S3Error("MalformedXML", f"Expected {name}, not {root.tag}")
     if elements is not None:
         _check_elements(root, frozenset(elements.split()), "")
     return root

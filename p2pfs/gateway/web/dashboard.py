@@ -96,7 +96,7 @@ def pins(visit: RequestContext) -> Response:
     words = query.get("search", "")[:200].casefold().split()
     skip, order = query.get("skip", "0"), ORDERS.get(query.get("order", "date"))
     if order is None or not (skip.isascii() and skip.isdigit() and len(skip) < 10):
-        raise errors.UsageError(f"order is one of {', '.join(ORDERS)}, skip a number")
+        raise errors.UsageError(f"order must be one of {', '.join(ORDERS)}, skip a number")
     if "fresh" in query:
         PINS.forget()
     found, versions = PINS.look(visit.node)
@@ -152,7 +152,7 @@ def answer(visit: RequestContext) -> Response:
 def _ref(visit: RequestContext) -> str:
     ref: str = visit.request.args.get("ref", "")
     if not ref:
-        raise errors.UsageError("ref says what it is about")
+        raise errors.UsageError("the parameter ref is required")
     return ref
 
 

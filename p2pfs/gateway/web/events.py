@@ -110,7 +110,7 @@ class Feed:
                 trouble = str(error)
                 break
             except Exception:
-                self._tell("trouble", "an internal error; the node's log has it")
+                self._tell("trouble", "internal error; see the node's log")
                 raise
             self._tell(BEAT, self._number)
             self._due[name] = time.monotonic() + every_s

@@ -16,7 +16,7 @@ PAGE = """\
 <!doctype html><html lang="en"><meta charset="utf-8"><title>p2pfs: log in</title>
 <form method="post" action="/login"><p><label>Token: <input name="token" type="password" autofocus required></label>
 <button>Log in</button><p><code>p2pfs-cli token --role=admin</code> on the node's machine prints one;
-<code>p2pfs-cli web</code> a link that needs no typing.</form></html>
+<code>p2pfs-cli web</code> prints a login link.</form></html>
 """
 HEADERS = {
     "Cache-Control": "no-store",
@@ -56,7 +56,7 @@ def logout(visit: RequestContext) -> Response:
     if visit.words != ["logout"]:
         raise errors.NotFound(f"there is nothing at {request.path}")
     if request.method != "POST":
-        return Response("POST logs out\n", 405, {"Allow": "POST"}, content_type="text/plain")
+        return Response("use POST to log out\n", 405, {"Allow": "POST"}, content_type="text/plain")
     response = Response("logged out\n", 303, {**HEADERS, "Location": "/login"}, content_type="text/plain")
     response.delete_cookie(cookie_name(request), httponly=True, samesite="Strict", secure=request.scheme == "https")
     return response

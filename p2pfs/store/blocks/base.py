@@ -163,7 +163,7 @@ def check_block(block: Multihash, data: memoryview, is_verified: bool) -> None:
     if len(data) > MAX_BLOCK:
         raise errors.TooBig(f"a block of {len(data)} bytes; at most {MAX_BLOCK} are allowed")
     if not is_verified and not matches(block, data):
-        raise errors.Corrupt(f"{len(data)} bytes came as {digest_of(block).hex()}, and are not that block")
+        raise errors.Corrupt(f"{len(data)} bytes received do not match the digest {digest_of(block).hex()}")
 
 
 def check_buffer(into: memoryview) -> None:

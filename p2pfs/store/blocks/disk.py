@@ -120,7 +120,7 @@ class DiskStore:
             except ABSENT:
                 return None
             except OSError as error:
-                raise disk_error(f"cannot look at {path}", error) from error
+                raise disk_error(f"cannot stat {path}", error) from error
             # A file whose directory is not yet synced is not durable, and a file that a removal checked before this
             # renewal is about to be deleted. In both cases the block is still locked, or the mark has changed.
             if self._changes.is_changing(block):
@@ -149,7 +149,7 @@ class DiskStore:
                 # A FIFO yields no bytes, so it would pass for the empty block.
                 if length is not None and stat.S_ISREG(found.st_mode) and matches(block, into[:length]):
                     return length
-                inode, why = found.st_ino, "its bytes do not have the hash that names it"
+                inode, why = found.st_ino, "its content does not match its hash"
             finally:
                 os.close(fd)
         except ABSENT:
@@ -303,7 +303,7 @@ class DiskStore:
         # Whatever the cause, this disk cannot take blocks now, and the writer must find another.
         self._mounted.is_in_doubt = True
         is_limit = error.errno in (errno.EMFILE, errno.ENFILE)
-        advice = LIMIT_ADVICE if is_limit else "look at the disk, its permissions and the kernel's log"
+        advice = LIMIT_ADVICE if is_limit else "check the disk, its permissions and the kernel's log"
         return errors.NoSpace(f"cannot write block {path}: {error.strerror}; {advice}")
 
     def _is_whole(self, path: str, shard: int, size: int) -> bool:
@@ -360,7 +360,7 @@ class DiskStore:
         try:
             return self._space.free_bytes()
         except OSError as error:
-            raise disk_error(f"cannot look at the disk of {self._data_dir}", error) from error
+            raise disk_error(f"cannot stat the disk of {self._data_dir}", error) from error
 
     def fault(self) -> str:
         """See `BlockStore.fault`."""
@@ -418,7 +418,7 @@ def _look(path: str) -> os.stat_result | None:
     try:
         return blockfile.look(path)
     except OSError as error:
-        raise disk_error(f"cannot look at {path}", error) from error
+        raise disk_error(f"cannot stat {path}", error) from error
 
 
 def _not_found(block: Multihash) -> errors.NotFound:

@@ -149,7 +149,7 @@ def read_small(
             length = store.read(block, scratch) if left > 0 else 0
             left -= weight(length)
             if left < 0 or length > MAX_SMALL:
-                raise errors.TooBig("not small, or no room for it in this message")
+                raise errors.TooBig("not small, or no space for it in this message")
             found.append(bytes(scratch[:length]))
         except errors.P2pfsError as error:
             found.append(error)

@@ -42,7 +42,7 @@ class MountCheck:
         """
         if not self.is_there:
             if is_data_dir(self._path):
-                raise errors.Unready(f"{self._path} is on another disk than when the node started: start it again")
+                raise errors.Unready(f"{self._path} is on a different disk than at startup: restart the node")
             self.is_in_doubt = True
             return "it is not mounted any more"
         if self.is_in_doubt or self._fault or time.monotonic() - self._probed_at > PROBE_S:

@@ -52,7 +52,7 @@ class Recount:
         filled = self._filled()
         for shard, mark in enumerate(marks):
             if self._is_over:
-                raise errors.Interrupted("what is stored is not counted any more: the node stops")
+                raise errors.Interrupted("usage recount cancelled: the node is stopping")
             if shard not in filled and self._take(shard, 0, 0, mark):
                 continue
             while not self._count_shard(shard):

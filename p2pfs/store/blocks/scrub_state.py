@@ -73,7 +73,7 @@ def _parse(data: bytes) -> ScrubTimes:
     """Raises ValueError."""
     text, mark, _ = data.rpartition(b"xxh3 ")
     if not mark or text + _checksum(text) != data:
-        raise ValueError("its checksum does not fit")
+        raise ValueError("its checksum does not match")
     head, saved, *rows = text.splitlines()
     if head != _HEAD or len(rows) != SHARDS:
         raise ValueError(f"it begins with {head[:40]!r} and has {len(rows)} shards")

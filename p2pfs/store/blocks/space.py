@@ -68,7 +68,7 @@ class Space:
             used = self._bytes + self._reserved_bytes
             if self._max_size is not None and used + size > self._max_size:
                 raise errors.NoSpace(
-                    f"no room for {size} bytes: max_size is {self._max_size} and {used} are in use; "
+                    f"no space for {size} bytes: max_size is {self._max_size} and {used} are in use; "
                     "remove something, or raise [storage] max_size"
                 )
             self._reserved_bytes += size
@@ -90,12 +90,12 @@ class Space:
         free_bytes = free.f_bavail * free.f_frsize
         if free_bytes - reserved_bytes < self._reserve_free:
             _refuse(
-                f"no room for {size} bytes: {free_bytes} bytes are free on the disk of {self._data_dir}, "
-                f"{reserved_bytes} of them for blocks in work, and reserve_free keeps {self._reserve_free}"
+                f"no space for {size} bytes: {free_bytes} bytes are free on the disk of {self._data_dir}, "
+                f"{reserved_bytes} of them for pending writes, and reserve_free keeps {self._reserve_free}"
             )
         # f_files is 0 where inodes are not limited (btrfs).
         if free.f_files and free.f_favail < reserved_files:
-            _refuse(f"no room for a file: {free.f_favail} inodes are free on the disk of {self._data_dir}")
+            _refuse(f"no space for a file: {free.f_favail} inodes are free on the disk of {self._data_dir}")
 
     def release(self, size: int) -> None:
         """Cancel the reservation of a block that was not written."""
@@ -161,7 +161,7 @@ class Space:
 
 
 def _refuse(text: str) -> NoReturn:
-    raise errors.NoSpace(f"{text}; remove something, or make room on the disk")
+    raise errors.NoSpace(f"{text}; remove something, or free space on the disk")
 
 
 def _on_disk(size: int) -> int:

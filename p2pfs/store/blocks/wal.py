@@ -135,7 +135,7 @@ class _Log:
         """Append records durably. The caller must call `leave` afterwards. Raises OSError."""
         self.size += len(body)
         if os.write(self._fd, body) < len(body):
-            raise OSError("the disk took a part only")
+            raise OSError("short write")
         os.fdatasync(self._fd)
         with self._left:
             self._writers += 1

@@ -95,7 +95,7 @@ class Catalog(CatalogReader):
 
     def _replace(self, damage: errors.Corrupt) -> None:
         self.quarantined = quarantine(self.path)
-        log.error("the catalog is damaged (%s): moved to %s, begun anew", damage, self.quarantined)
+        log.error("the catalog is damaged (%s): moved to %s, starting empty", damage, self.quarantined)
         self._connect()
         self.is_damaged = False
 
@@ -150,7 +150,7 @@ class Catalog(CatalogReader):
             self._damaged_fingerprint = self._fingerprint()
         if not self._is_filling and self.path.exists():
             self.quarantined = quarantine(self.path)
-            log.error("the catalog is damaged: moved to %s, begun anew", self.quarantined)
+            log.error("the catalog is damaged: moved to %s, starting empty", self.quarantined)
         self._is_filling = True
         self._open()
         self.is_damaged = False
@@ -184,7 +184,7 @@ class Catalog(CatalogReader):
         """Merge the intact records of the damaged file, after the journal. Return how many the journal missed."""
         found = len(self.merge(salvage(self.quarantined))) if self.quarantined else 0
         if found:
-            log.warning("%d records that the catalog's journal lacks were salvaged from %s", found, self.quarantined)
+            log.warning("%d records missing from the catalog's journal were salvaged from %s", found, self.quarantined)
             self._note_loss()  # the journal may be missing the damaged records too
         return found
 
@@ -370,7 +370,7 @@ class Catalog(CatalogReader):
                 kept = quarantine(path)
                 log.error("%d lines of the catalog's journal are lost, it is now %s: %s", len(bad), kept, bad[0])
         elif bad:
-            log.warning("the catalog's journal is written anew from the database: %s", bad[0])
+            log.warning("the catalog's journal is rewritten from the database: %s", bad[0])
         return changed, is_whole
 
     def _not_purged(self, pins: Iterable[Pin], meta: Mapping[str, str]) -> Iterator[Pin]:

@@ -229,7 +229,7 @@ def _parse_header(path: Path, line: bytes, on_bad: Callable[[str], None]) -> Hea
     except (ValueError, RecursionError):
         header = None
     if not isinstance(header, dict) or header.get("format") != FORMAT:
-        raise errors.Malformed(f"{path} is no snapshot of a catalog")
+        raise errors.Malformed(f"{path} is not a catalog snapshot")
     if header.get("version") not in (1, VERSION):
         raise errors.Malformed(f"{path} has version {header.get('version')!a}; this p2pfs reads {VERSION}")
     meta = header.get("meta", {})
@@ -268,7 +268,7 @@ class CatalogJournal:
             try:
                 self._next.add(pins)
             except errors.NoSpace as error:
-                log.warning("the catalog's journal is not written anew: %s", error)
+                log.warning("the catalog's journal was not rewritten: %s", error)
                 self._abandon()
         data = b"".join(map(_line, pins))
         try:
@@ -284,7 +284,7 @@ class CatalogJournal:
             self._write_state(fd, before.st_size, len(data))
         except OSError as error:
             if self.is_current:
-                log.error("the catalog's journal %s is not current: %s; it is written anew", self.path, error.strerror)
+                log.error("the catalog's journal %s is not current: %s; rewriting it", self.path, error.strerror)
             self.is_current = False
             self._mark()
 
@@ -311,7 +311,7 @@ class CatalogJournal:
                         raise OSError(errno.EIO, "the checksum of a line does not match")
                     yield len(lines)
         except OSError as error:
-            log.error("the catalog's journal %s is damaged: %s; it is written anew", self.path, error.strerror)
+            log.error("the catalog's journal %s is damaged: %s; rewriting it", self.path, error.strerror)
             self.spoil()
 
     def _mark(self) -> None:
@@ -323,7 +323,7 @@ class CatalogJournal:
                 os.pwrite(fd, _NOT_WHOLE, len(header) - len(_NOT_WHOLE))
                 os.fdatasync(fd)
         except OSError as error:
-            log.error("the catalog's journal %s cannot be marked as not whole: %s", self.path, error.strerror)
+            log.error("the catalog's journal %s cannot be marked as incomplete: %s", self.path, error.strerror)
 
     def _open(self) -> int:
         if self._fd is None:

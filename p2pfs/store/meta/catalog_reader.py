@@ -241,7 +241,7 @@ class CatalogReader:
         """Verify and return the record in a row that starts with _ROW. Raises Corrupt."""
         pin = _intact(row)
         if pin is None or row[12]:
-            raise self._damage(f"the record {ascii(row[1])[:80]} is not as it was written")
+            raise self._damage(f"the record {ascii(row[1])[:80]} is corrupt")
         return pin
 
     def recall(self, key: str) -> str | None:

@@ -129,7 +129,7 @@ def _refuse_foreign(db: sqlite3.Connection, path: Path) -> None:
         raise errors.Refused(f"{path} is a database of another program; set another data_dir")
     version = db.execute("PRAGMA user_version").fetchone()[0]
     if version != SCHEMA:
-        raise errors.Refused(f"{path} has schema {version}, this p2pfs knows {SCHEMA}; install the later one")
+        raise errors.Refused(f"{path} has schema {version}, this p2pfs knows {SCHEMA}; upgrade p2pfs")
 
 
 def _make_tables(db: sqlite3.Connection) -> None:
@@ -195,7 +195,7 @@ def catalog_error(path: Path, error: Exception) -> errors.P2pfsError:
     if code in _OF_THE_DISK:
         return errors.NoSpace(f"{path}: {error}")
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-        return errors.Refused(f"another process has {path} open; does a node run here?")
+        return errors.Refused(f"another process has {path} open; is a node running here?")
     return errors.InternalError(f"{path}: {error} (SQLite {sqlite3.sqlite_version})")
 
 

@@ -221,7 +221,7 @@ def _rebuild(new: RaftStorage, old: Salvage, journal: Journal, member: str) -> N
         new.remember({PARTIAL: "no" if is_complete else "yes", FORGOTTEN: str(level.seq)})
     log.warning(
         "the ledger was rebuilt with %d rows, %s", new.kept().rows,
-        "which are all that it had" if is_complete else "and may lack some: another node's replaces it, if any",
+        "none was lost" if is_complete else "and may be incomplete: another node's, if any, will replace it",
     )
 
 

@@ -113,7 +113,7 @@ def format_of(db: sqlite3.Connection, path: Path) -> int:
         return int(version)
     if "rows_by_seq" in tables and (application != APPLICATION_ID or version < 1):
         raise errors.Corrupt(f"{path}: its header is damaged")
-    raise errors.Refused(f"{path} is no ledger of this version of p2pfs; install the later one")
+    raise errors.Refused(f"{path} is not a ledger of this version of p2pfs; upgrade p2pfs")
 
 
 def upgrade(db: sqlite3.Connection, found: int) -> None:

@@ -62,5 +62,5 @@ def _load(path: Path) -> list[Member]:
         try:
             rows.append(Member.from_wire(parse_checked(line)))
         except (ValueError, RecursionError, errors.ProtocolError) as error:
-            log.warning("%s, line %d is left out: %s", path, number, error)
+            log.warning("%s, line %d is skipped: %s", path, number, error)
     return rows

@@ -83,7 +83,7 @@ class RaftStorage(Ledger):
         try:
             return f"{self.path.with_name(FORMAT_FILE).stat().st_ctime_ns} {self.path.stat().st_ino}"
         except OSError as error:
-            raise disk_error(f"cannot look at {error.filename}", error) from error
+            raise disk_error(f"cannot stat {error.filename}", error) from error
 
     def note(self, notes: dict[str, str]) -> None:
         """Durably set metadata values."""

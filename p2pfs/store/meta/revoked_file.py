@@ -51,5 +51,5 @@ def _load(path: Path) -> list[str]:
         ) from None
     for number, line in enumerate(lines, 1):
         if line and not ID.fullmatch(line):
-            log.error("%s, line %d is no id and is left out", path, number)
+            log.error("%s, line %d is not an id and is skipped", path, number)
     return [line for line in lines if ID.fullmatch(line)]

@@ -32,7 +32,7 @@ def acl(asked: S3Request) -> Response:
             asked.backend.describe(asked.bucket, found, lambda it: it.but(acl=wanted))
     elif wanted != bucket.acl:
         if not asked.may(Right.ADMINISTER):
-            raise S3Error("AccessDenied", "To open or close a bucket takes the role admin")
+            raise S3Error("AccessDenied", "Changing access to a bucket requires the role admin")
         asked.backend.set(bucket, "block", "ownership", acl=wanted)
     return Response(status=200)
 
@@ -46,7 +46,7 @@ def policy(asked: S3Request) -> Response:
         return Response(bucket.policy.encode(), content_type="application/json")
     wanted = _read_policy(asked) if asked.method == "PUT" else ""
     if bucket.block.get("BlockPublicPolicy") and policies.is_public(wanted):
-        raise S3Error("AccessDenied", "The bucket's public access block forbids policies that open it to everybody")
+        raise S3Error("AccessDenied", "The bucket's public access block forbids public policies")
     asked.backend.set(bucket, "block", policy=wanted)
     return Response(status=204)
 
@@ -107,5 +107,5 @@ def ownership(asked: S3Request) -> Response:
 def read_ownership(text: str) -> str:
     """Return `text` if it is empty or a valid ObjectOwnership value. Otherwise raise S3Error MalformedXML."""
     if text and text not in OWNERSHIPS:
-        raise S3Error("MalformedXML", f"ObjectOwnership is one of {', '.join(OWNERSHIPS)}")
+        raise S3Error("MalformedXML", f"ObjectOwnership must be one of {', '.join(OWNERSHIPS)}")
     return text

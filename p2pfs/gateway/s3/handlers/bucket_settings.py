@@ -30,7 +30,7 @@ def make(asked: S3Request) -> Response:
         raise S3Error("NotImplemented", f"{NAMESPACE} can only be global", Header=NAMESPACE)
     is_locked = asked.headers.get(LOCK_ENABLED, "false").lower()
     if is_locked not in ("true", "false"):
-        raise S3Error("InvalidArgument", f"{LOCK_ENABLED} is true or false", ArgumentName=LOCK_ENABLED)
+        raise S3Error("InvalidArgument", f"{LOCK_ENABLED} must be true or false", ArgumentName=LOCK_ENABLED)
     wanted = Bucket(
         asked.bucket, 0, asked.node.stamp_ms(), tags=tags, ownership=read_ownership(asked.headers.get(OWNERSHIP, ""))
     )
@@ -53,7 +53,7 @@ def _initial_tags(asked: S3Request) -> dict[str, str]:
     except S3Error as error:
         if error.code != "MalformedXML":
             raise
-        raise S3Error(error.code, f"This path creates a bucket, but the body is no CreateBucketConfiguration. "
+        raise S3Error(error.code, f"This path creates a bucket, but the body is not a CreateBucketConfiguration. "
                                   f"{VIRTUAL_HOST_HINT}") from None
     if tags:
         need(asked, Right.ADMINISTER, "PutBucketTagging", asked.bucket)
@@ -97,7 +97,7 @@ def versioning(asked: S3Request) -> Response:
         return answer("VersioningConfiguration", [("Status", bucket.versioning or None)])
     wanted = read_versioning(asked.document())
     if bucket.lock and wanted != "Enabled":
-        raise S3Error("InvalidBucketState", "Where versions can be locked, all are kept")
+        raise S3Error("InvalidBucketState", "Versioning cannot be suspended with Object Lock")
     backend.set(bucket, "lock", versioning=wanted)
     return Response(status=200)
 

@@ -40,7 +40,7 @@ def configuration(asked: S3Request) -> Response:
 def preflight(asked: S3Request) -> Response:
     """Handle a browser's OPTIONS preflight request."""
     if not asked.headers.get(ORIGIN) or asked.headers.get(METHOD) not in METHODS:
-        raise S3Error("BadRequest", f"{ORIGIN} and {METHOD} say what is asked for")
+        raise S3Error("BadRequest", f"{ORIGIN} and {METHOD} are required")
     rule = find(asked.backend.bucket(asked.bucket).cors, asked.headers)
     if rule is None:
         raise S3Error("AccessForbidden", "CORSResponse: the bucket's rules do not allow this")
@@ -89,18 +89,18 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
     """Parse a CORSConfiguration. Raises S3Error MalformedXML or InvalidRequest."""
     found = list(read(body, "CORSConfiguration", _ELEMENTS))
     if not 0 < len(found) <= MAX_RULES:
-        raise S3Error("MalformedXML", f"{len(found)} rules: there are 1 to {MAX_RULES}")
+        raise S3Error("MalformedXML", f"{len(found)} rules: expected 1 to {MAX_RULES}")
     rules = []
     for item in found:
         rule: dict[str, Any] = {
             name: [(it.text or "").strip() for it in item.findall(element)] for name, element in LISTS.items()
         }
         if not rule["origins"] or not rule["methods"]:
-            raise S3Error("MalformedXML", "A rule has an AllowedOrigin and an AllowedMethod")
+            raise S3Error("MalformedXML", "A rule must have an AllowedOrigin and an AllowedMethod")
         if strange := set(rule["methods"]) - METHODS:
             raise S3Error("InvalidRequest", f"Found unsupported HTTP method in CORS config: {min(strange)}")
         if any(text.count("*") > 1 for text in rule["origins"] + rule["headers"]):
-            raise S3Error("InvalidRequest", "AllowedOrigin and AllowedHeader have one star at most")
+            raise S3Error("InvalidRequest", "AllowedOrigin and AllowedHeader allow at most one wildcard")
         age_s = number_at(item, "MaxAgeSeconds") if item.find("MaxAgeSeconds") is not None else 0
         rules.append({"id": value_at(item, "ID"), **rule, "max_age_s": age_s})
     return rules

@@ -52,19 +52,19 @@ def read_rules(body: bytes) -> list[dict[str, Any]]:
     rules = [_rule(item) for item in read(body, "LifecycleConfiguration", _ELEMENTS)]
     names = [rule["id"] for rule in rules if rule["id"]]
     if not 0 < len(rules) <= MAX_RULES:
-        raise S3Error("MalformedXML", f"{len(rules)} rules: there are 1 to {MAX_RULES}")
+        raise S3Error("MalformedXML", f"{len(rules)} rules: expected 1 to {MAX_RULES}")
     if len(set(names)) < len(names) or any(len(name) > 255 for name in names):
-        raise S3Error("InvalidArgument", "Each rule has an ID of its own, of up to 255 characters", ArgumentName="ID")
+        raise S3Error("InvalidArgument", "Rule IDs must be unique and have up to 255 characters", ArgumentName="ID")
     return rules
 
 
 def _rule(item: Element) -> dict[str, Any]:
     if len({text for path in PREFIXES if (text := item.findtext(path))}) > 1:
-        raise S3Error("MalformedXML", "A rule has one Prefix")
+        raise S3Error("MalformedXML", "A rule can have only one Prefix")
     if item.find(DATE) is not None and item.find(NUMBERS["expire_days"]) is not None:
-        raise S3Error("MalformedXML", "An Expiration has either Days or a Date")
+        raise S3Error("MalformedXML", "An Expiration must have either Days or a Date")
     if value_at(item, "Status") not in ("Enabled", "Disabled"):
-        raise S3Error("MalformedXML", "Status is Enabled or Disabled")
+        raise S3Error("MalformedXML", "Status must be Enabled or Disabled")
     rule: dict[str, Any] = {
         "id": value_at(item, "ID"), "prefix": next(filter(None, (item.findtext(path) for path in PREFIXES)), ""),
         "is_enabled": value_at(item, "Status") == "Enabled",
@@ -73,7 +73,7 @@ def _rule(item: Element) -> dict[str, Any]:
         if item.find(path) is not None:
             rule[name] = number_at(item, path)
             if not rule[name]:
-                raise S3Error("InvalidArgument", f"{path} must be 1 at least", ArgumentName=path)
+                raise S3Error("InvalidArgument", f"{path} must be at least 1", ArgumentName=path)
     if item.find(DATE) is not None:
         rule["expire_at"] = _midnight(value_at(item, DATE))
     if flag_at(item, MARKS):

@@ -125,7 +125,7 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
         return range(length)
     match = _RANGE.fullmatch(text)
     if match is None or not int(match[1]) <= int(match[2]):
-        raise S3Error("InvalidArgument", f"{name} is written bytes=FIRST-LAST", ArgumentName=name, ArgumentValue=text)
+        raise S3Error("InvalidArgument", f"{name} must be bytes=FIRST-LAST", ArgumentName=name, ArgumentValue=text)
     if int(match[2]) >= length:
         raise S3Error("InvalidRange", ActualObjectSize=str(length), RangeRequested=text)
     return range(int(match[1]), int(match[2]) + 1)
@@ -156,7 +156,7 @@ def complete(asked: S3Request) -> Response:
     sums, part_sums = part_checksums.verify(asked, upload, chosen, parts, _optional_key(asked, upload))
     sizes = rows.packed([it.length for it in parts])
     if upload.seal and not sizes:
-        raise S3Error("InvalidRequest", "With a key of the client's, parts have to be of fewer different sizes")
+        raise S3Error("InvalidRequest", "With SSE-C, the parts must have fewer distinct sizes")
     composed = asked.node.compose([(it.cid, it.size) for it in parts])
     new = upload.but(
         at=asked.node.stamp_ms(), cid=composed["cid"], size=composed["size"], blocks=composed["blocks"],
@@ -309,12 +309,12 @@ def upload_number(text: str) -> int:
 def _part_number(asked: S3Request) -> int:
     number = whole(asked.query.get("partNumber", ""), "partNumber")
     if not 1 <= number <= MAX_PARTS:
-        raise S3Error("InvalidArgument", f"Part numbers go from 1 to {MAX_PARTS}", ArgumentName="partNumber")
+        raise S3Error("InvalidArgument", f"Part numbers must be from 1 to {MAX_PARTS}", ArgumentName="partNumber")
     return number
 
 
 def whole(text: str, name: str) -> int:
     """Parse a non-negative integer parameter. Raises S3Error InvalidArgument."""
     if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise S3Error("InvalidArgument", f"{name} is a whole number", ArgumentName=name, ArgumentValue=text)
+        raise S3Error("InvalidArgument", f"{name} must be a whole number", ArgumentName=name, ArgumentValue=text)
     return int(text)

@@ -30,7 +30,7 @@ def attributes(asked: S3Request) -> Response:
     }
     wanted = {name.strip() for name in asked.headers.get(HEADER, "").split(",")}
     if not wanted <= known.keys():
-        raise S3Error("InvalidArgument", f"{HEADER} names any of {', '.join(known)}", ArgumentName=HEADER)
+        raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(known)}", ArgumentName=HEADER)
     headers = {"Last-Modified": found.validators["Last-Modified"], **version_header(found)}
     return answer("GetObjectAttributesResponse", [(name, known[name]) for name in known if name in wanted], headers)
 

@@ -138,7 +138,7 @@ def _tags(headers: Mapping[str, str]) -> dict[str, str]:
     try:
         return check_tags(parse_qsl(text, keep_blank_values=True, errors="strict"), MAX_OBJECT_TAGS)
     except UnicodeError:
-        raise S3Error("InvalidTag", "x-amz-tagging is URL-encoded UTF-8") from None
+        raise S3Error("InvalidTag", "x-amz-tagging must be URL-encoded UTF-8") from None
 
 
 def _storage_class(headers: Mapping[str, str]) -> str:
@@ -159,7 +159,7 @@ def refuse_encryption(headers: Mapping[str, str]) -> None:
     if kind not in ENCRYPTIONS or has_key or (kind == "AES256" and said):
         raise S3Error("InvalidArgument", f"{ENCRYPTION} is one of {', '.join(ENCRYPTIONS)}, and comes with its own "
                                          "headers only", ArgumentName=ENCRYPTION, ArgumentValue=kind)
-    raise S3Error("NotImplemented", "Only keys that the client sends along encrypt; nothing was stored")
+    raise S3Error("NotImplemented", "Only SSE-C encryption is supported; nothing was stored")
 
 
 # --- reading -----------------------------------------------------------------------------------------
@@ -168,7 +168,7 @@ def get(asked: S3Request) -> Response:
     """Handle GetObject and HeadObject."""
     query = asked.query
     if ENCRYPTION in asked.headers:
-        raise S3Error("InvalidArgument", f"{ENCRYPTION} is for requests that write", ArgumentName=ENCRYPTION)
+        raise S3Error("InvalidArgument", f"{ENCRYPTION} is only valid on writes", ArgumentName=ENCRYPTION)
     if version_id := query.get("versionId", ""):
         found, data = asked.backend.object(asked.bucket, asked.key, version_id), None
     else:

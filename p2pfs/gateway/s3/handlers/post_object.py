@@ -67,7 +67,7 @@ def post(asked: S3Request) -> Response:
     if not SIGNING.isdisjoint(fields):
         limits = check_policy(fields["policy"], {**fields, "bucket": asked.bucket, "key": asked.key}, datetime.now(UTC))
     if fields.get("bucket", asked.bucket) != asked.bucket:
-        raise S3Error("InvalidArgument", "The form names another bucket than its URL", ArgumentName="bucket")
+        raise S3Error("InvalidArgument", "The form names a different bucket than its URL", ArgumentName="bucket")
     redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
     described, key = describe(asked, asked.headers), read_key(asked.headers)
     asked.backend.bucket(asked.bucket)
@@ -91,7 +91,7 @@ class _Limited:
         if self._size > self._limits.most:
             raise S3Error("EntityTooLarge", MaxSizeAllowed=str(self._limits.most))
         if not piece and self._size < self._limits.least:
-            raise S3Error("EntityTooSmall", f"The file has {self._size} bytes; {self._limits.least} are wanted",
+            raise S3Error("EntityTooSmall", f"The file has {self._size} bytes; the minimum is {self._limits.least}",
                           MinSizeAllowed=str(self._limits.least))
         return piece
 
@@ -134,7 +134,7 @@ def _condition(it: Any) -> tuple[str, Any, Any]:
     if kind == "content-length-range":
         return kind, int(name), int(value)
     if kind not in ("eq", "starts-with") or not name.startswith("$") or not isinstance(value, str):
-        raise ValueError(f"{kind!r} is no condition")
+        raise ValueError(f"{kind!r} is not a valid condition")
     return kind, name[1:].lower(), value
 
 

@@ -45,7 +45,7 @@ def retention(asked: S3Request) -> Response:
 
     def change(it: Object) -> Object:
         if not object_lock.may_become(it.lock, wanted, now_ms, may_bypass):
-            raise lock_documents.denied("The retention of this version can only be made longer", now_ms)
+            raise lock_documents.denied("The retention of this version can only be extended", now_ms)
         return it.but(lock={**_only(it.lock, "hold"), **wanted})
 
     asked.backend.describe(asked.bucket, found, change)

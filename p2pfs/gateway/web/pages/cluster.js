@@ -14,14 +14,14 @@ function headline(status) {
   switch (status.verdict) {
     case "healthy":
       if (!status.pins) return "Healthy, and nothing is stored yet";
-      return full ? `Healthy, but ${many(full, "node is", "nodes are")} nearly full` : "Healthy: everything has its copies";
-    case "lost": return "Lost: some blocks are on no node any more";
+      return full ? `Healthy, but ${many(full, "node is", "nodes are")} nearly full` : "Healthy: all blocks are fully replicated";
+    case "lost": return "Lost: some blocks have no replica left";
     case "at-risk": return health.silent_blocks
-      ? "At risk: some blocks are out of reach" : "At risk: some blocks have one copy left";
+      ? "At risk: some blocks are unreachable" : "At risk: some blocks have one replica left";
     default:
       if (status.shortage) return `Degraded: ${status.replicas_possible} of ${status.replicas} replicas`;
-      if (health.below_blocks) return "Degraded: some blocks have fewer copies than wanted";
-      return dead ? `Degraded: ${many(dead, "node is", "nodes are")} away` : "Degraded: not everything is known yet";
+      if (health.below_blocks) return "Degraded: some blocks are under-replicated";
+      return dead ? `Degraded: ${many(dead, "node is", "nodes are")} dead` : "Degraded: some state is still unknown";
   }
 }
 
@@ -34,7 +34,7 @@ function sentence(text) {
 
 export function showStatus(status) {
   const inAll = Object.values(status.members).reduce((sum, number) => sum + number, 0);
-  const summary = `${many(inAll, "node")}, ${many(status.replicas_possible, "copy", "copies")} of each block`;
+  const summary = `${many(inAll, "node")}, ${many(status.replicas_possible, "replica", "replicas")} of each block`;
   setVerdict(status.verdict, headline(status), status.reasons.length ? status.reasons.map(sentence) : [summary]);
   write(byId("node"), status.node);
   document.title = `${status.verdict === "healthy" ? "" : `${status.verdict}: `}${status.node} · p2pfs`;
@@ -86,11 +86,11 @@ export function setVerdict(verdict, text, reasons) {
 function scrub(state) {
   if (!state) return "Not known";
   const bad = state.bad_blocks ? `; ${many(state.bad_blocks, "bad block")} found` : "";
-  if (state.is_running) return `Reading everything now${bad}`;
+  if (state.is_running) return `Running now${bad}`;
   if (state.oldest_s == null) return `First round under way, done within ${duration(state.period_s)}${bad}`;
   const left = state.period_s - state.oldest_s;
-  const next = left > 0 ? `next round done in ${duration(left)}` : "behind its plan";
-  return `All read in the last ${duration(Math.max(60, state.oldest_s))}, ${next}${bad}`;
+  const next = left > 0 ? `next round done in ${duration(left)}` : "behind schedule";
+  return `All blocks verified in the last ${duration(Math.max(60, state.oldest_s))}, ${next}${bad}`;
 }
 
 const SHORT = 3;
@@ -103,7 +103,7 @@ export function watchReasons() {
   });
 }
 
-const STATES = { dead: "away", alive: "" };
+const STATES = { dead: "dead", alive: "" };
 
 export function showPeers(peers) {
   lastPeers = peers;
@@ -121,17 +121,17 @@ export function showPeers(peers) {
         state ? make("span", { class: "tag state" }, state) : make("span", { class: "unseen" }, "alive"),
         ledgerTag(peer)),
       make("span", { class: "zone quiet", title: "Zone" }, make("span", { class: "unseen" }, "zone "), peer.zone || "–"),
-      meter(isKnown ? peer.used / room : 0, `Room of ${peer.name} that is used`),
-      make("span", { class: "room quiet" }, isKnown ? `${size(peer.used)} of ${size(room)}` : "room not known"),
+      meter(isKnown ? peer.used / room : 0, `Used space on ${peer.name}`),
+      make("span", { class: "room quiet" }, isKnown ? `${size(peer.used)} of ${size(room)}` : "capacity unknown"),
     );
   }));
 }
 
-const BEING_MADE = "being made";
+const BEING_MADE = "being repaired";
 // By the characters of SHARDS: see p2pfs/core/stats.py.
 const KINDS = [
-  ["unknown", "not known yet"], ["empty", "empty"], ["whole", "all copies there"], ["below", BEING_MADE],
-  ["single", "one copy left"], ["silent", "out of reach"], ["lost", "lost"],
+  ["unknown", "not known yet"], ["empty", "empty"], ["whole", "fully replicated"], ["below", BEING_MADE],
+  ["single", "one replica left"], ["silent", "unreachable"], ["lost", "lost"],
 ];
 const ORDER = [2, 3, 4, 6, 5, 1, 0];
 const ALWAYS = new Set([2, 3, 4, 6]);

@@ -11,7 +11,7 @@ function open(title, ...body) {
 const trouble = (error) => make("p", { class: "trouble", role: "alert" }, error.message);
 
 export async function explain(pin) {
-  const title = pin.name || "A file without a name";
+  const title = pin.name || "Unnamed file";
   open(title, make("p", { class: "quiet", role: "status" }, "Asking every node …"));
   const body = byId("dialog-body").firstChild;
   const isStill = () => body.isConnected;
@@ -23,20 +23,20 @@ export async function explain(pin) {
       make("p", { class: `advice ${found.lost ? "lost" : found.below_wanted ? "below" : "whole"}` }, sentence(found.advice.replaceAll("`", ""))),
       make("dl", { class: "facts" },
         fact("Blocks", `${count(found.blocks)}, ${size(found.bytes)}`),
-        fact("Copies", `${found.fewest} of ${found.wanted} at least`),
+        fact("Replicas", `at least ${found.fewest} of ${found.wanted}`),
         fact("CID", make("code", {}, pin.cid)),
         pin.sha256 ? fact("SHA-256", make("code", {}, pin.sha256)) : null),
       make("h3", {}, "On these nodes"),
       make("ul", { class: "holders" }, ...Object.entries(found.holders).map(([name, blocks]) => make("li", {},
         make("span", {}, name),
-        meter(blocks / found.blocks, `Part of the blocks on ${name}`),
+        meter(blocks / found.blocks, `Share of blocks on ${name}`),
         make("span", { class: "quiet" }, many(blocks, "block"))))),
       ...(versions.length ? [make("h3", {}, "Versions"), make("ol", { class: "versions" }, ...versions.map((one) =>
         make("li", {},
           make("a", { href: `/dashboard/download?${new URLSearchParams({ ref: one.cid, name: one.name })}`, download: true },
             ago(one.created)),
           ` ${size(one.size)}`,
-          make("span", { class: "quiet" }, one.shared_bytes ? ` ${size(one.shared_bytes)} as before` : ""))))] : []));
+          make("span", { class: "quiet" }, one.shared_bytes ? ` ${size(one.shared_bytes)} unchanged` : ""))))] : []));
   } catch (error) {
     if (isStill()) open(title, trouble(error));
   }
@@ -49,9 +49,9 @@ export function share(pin) {
   const last = pin.name.split("/").at(-1);
   const link = `${location.origin}/ipfs/${pin.cid}${last ? `?${new URLSearchParams({ filename: last })}` : ""}`;
   open(`Share ${pin.name || "a file"}`,
-    copyable("Link", link, "Opens for whoever this node lets in."),
+    copyable("Link", link, "Works for anyone with read access to this node."),
     copyable("Command", `p2pfs-cli get ${pin.cid}`, "On any machine of the cluster."),
-    copyable("CID", pin.cid, "Names just these bytes, everywhere and for ever."));
+    copyable("CID", pin.cid, "Permanently identifies exactly this content."));
   byId("dialog-body").querySelector("button").focus();
 }
 
@@ -92,9 +92,9 @@ export function remove(pin, done) {
   }, "Remove");
   open(`Remove ${name}?`,
     make("p", {}, isObject
-      ? "S3 clients find it no longer. It can be brought back only where its bucket keeps versions."
-      : `${pin.versions > 1 ? `All ${pin.versions} versions go` : "All nodes drop it"}. `
-        + "For some time p2pfs-cli restore brings that back."),
+      ? "S3 clients will no longer find it. It can be restored only if its bucket is versioned."
+      : `${pin.versions > 1 ? `All ${pin.versions} versions will be removed` : "It will be removed from all nodes"}. `
+        + "For a limited time, p2pfs-cli restore can undo this."),
     make("p", { class: "choices" }, button,
       make("button", { type: "button", class: "second", onclick: () => byId("dialog").close() }, "Keep it")));
 }

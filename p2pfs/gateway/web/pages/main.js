@@ -20,7 +20,7 @@ function show() {
   const isStale = isSilent || Boolean(trouble);
   document.body.toggleAttribute("data-stale", isStale);
   if (isStale) {
-    const age = heardAt ? [`What you see is from ${heardAt.toLocaleString()}.`] : [];
+    const age = heardAt ? [`Last updated ${heardAt.toLocaleString()}.`] : [];
     setVerdict("trouble", "The node does not answer", [...age, trouble || "This page keeps trying to reach it."]);
     document.title = "no answer · p2pfs";
   } else if (last) showStatus(last);

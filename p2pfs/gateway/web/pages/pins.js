@@ -21,7 +21,7 @@ function row(pin) {
     make("td", { class: "number", "data-label": "Size" }, size(pin.size)),
     make("td", { "data-label": "Stored" },
       make("time", { datetime: stored.toISOString(), title: stored.toLocaleString() }, ago(pin.created))),
-    make("td", { class: "number", "data-label": "Copies" }, count(pin.replicas)),
+    make("td", { class: "number", "data-label": "Replicas" }, count(pin.replicas)),
     make("td", { class: "number", "data-label": "Versions" }, count(pin.versions)),
     make("td", { class: "acts" },
       button("explain", "Explain", explain),
@@ -50,7 +50,7 @@ export async function load({ skip = 0, isFresh = false } = {}) {
   byId("rows").replaceChildren(...shown.map(row));
   byId("pins").dataset.isEmpty = shown.length === 0;
   if (shown.length) nothing("");
-  else if (search) nothing(`Nothing is called “${search}”`);
+  else if (search) nothing(`No results for “${search}”`);
   else nothing(may("store") ? "Nothing is stored yet. Drop files or a folder here." : "Nothing is stored yet.");
 }
 

@@ -54,7 +54,7 @@ function send(job) {
 function succeed(job, stored) {
   job.item.dataset.state = "done";
   job.bar.remove();
-  job.state.textContent = `stored, ${many(stored.replicas, "copy", "copies")}`;
+  job.state.textContent = `stored, ${many(stored.replicas, "replica", "replicas")}`;
   say(`${job.name} is stored`);
   load({ isFresh: true });
   setTimeout(() => job.item.remove(), 8000);
