@@ -83,7 +83,7 @@ first_boot() {
     fails systemctl restart p2pfs-node
     sleep 7
     is failed
-    journalctl -p err -o cat -u p2pfs-node | grep -m1 "'fast' is no size"
+    journalctl -p err -o cat -u p2pfs-node | grep -m1 "'fast' is not a size"
     option rate 64MiB; systemctl restart p2pfs-node
 
     echo '- it waits for its address, and for its disk'

@@ -69,7 +69,7 @@ def test_one_sees_the_cluster_and_finds_explains_and_shares_a_file(page: Page) -
     page.enter("admin")
     page.wait_text("#headline", "Healthy")
     page.wait_text("#node-list", "node-c")
-    page.wait_text("#legend", "all copies there")
+    page.wait_text("#legend", "fully replicated")
     page.wait_text("#rows", HOSTILE)  # as text
     assert "run" not in page.driver.title
 
@@ -122,7 +122,7 @@ def test_a_file_that_is_dropped_is_stored_and_who_logs_out_is_out(page: Page) ->
     with Client(page.cluster[0].control) as client:
         assert b"".join(client.read("dropped #1?.txt")) == b"dropped"
     page.one("#logout").click()
-    page.wait_text("h1", "lets you in with a token")
+    page.wait_text("h1", "requires a token")
 
 
 def test_who_may_only_read_gets_no_buttons_for_more(page: Page) -> None:
@@ -158,7 +158,7 @@ def test_what_a_frozen_node_said_last_is_marked_as_stale(page: Page) -> None:
     page.wait_text("#headline", "Healthy")
     page.cluster[0].signal(signal.SIGSTOP)
     try:
-        page.wait_text("#reasons", "What you see is from", 20)
+        page.wait_text("#reasons", "Last updated", 20)
         assert page.driver.find_elements(By.CSS_SELECTOR, "body[data-stale]")
     finally:
         page.cluster[0].signal(signal.SIGCONT)
@@ -171,7 +171,7 @@ def test_a_node_that_goes_away_is_seen(page: Page) -> None:
     page.wait_text("#headline", "Healthy")
     page.cluster[2].kill()
     page.wait_text("#headline", "Degraded: 2 of 3 replicas")
-    page.wait_text("#node-list", "away")
+    page.wait_text("#node-list", "dead")
     page.wait_text("#legend", "2 of 3 replicas, no node for more")
     page.wait_text("#repair", "Not possible")
     page.cluster[0].kill()

@@ -118,7 +118,7 @@ def test_web_says_why_there_is_no_door(node: Node, tmp_path: Path) -> None:
         with Cluster(tmp_path, 1, gateway__listen=f"127.0.0.1:{port}") as cluster:
             done = cluster[0].cli("web", check=False)
             assert done.returncode == errors.Unready.exit_code
-            assert "no HTTP door" in done.stderr
+            assert "no HTTP gateway" in done.stderr
             assert f"127.0.0.1:{port}: the port is in use" in done.stderr
             assert cluster[0].cli("token", "--role=read").stdout.startswith("p2pfs-token-")
 

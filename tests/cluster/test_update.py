@@ -176,7 +176,7 @@ def test_an_interrupted_update_leaves_each_file_old_or_new(
         patch.setattr(download_update.FolderUpdate, "fetch_one", fail)
         with pytest.raises(errors.Unreachable) as caught:
             client.get(ref, copy, update=True)
-    assert ["goes on from there" in note for note in caught.value.__notes__] == [True]
+    assert ["to resume" in note for note in caught.value.__notes__] == [True]
     assert (copy / "sub/deep/big").read_bytes() == data(4 * MIB)
     assert (copy / "sub/small").read_bytes() in (b"1", b"2")
     assert [name for name in os.listdir(copy / "sub/deep") if name.endswith(os.fsdecode(PART))]
@@ -233,7 +233,7 @@ def test_two_updates_of_one_directory_do_not_mix(
 def test_a_home_is_not_emptied(clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ref = refer(clients["here"], make_tree(tmp_path / "tree"), False)
     monkeypatch.setenv("HOME", str(tmp_path))
-    with pytest.raises(errors.Refused, match="--delete would remove all else"):
+    with pytest.raises(errors.Refused, match="--delete would remove everything else"):
         clients["here"].get(ref, tmp_path, update=True, delete=True)
     with pytest.raises(errors.UsageError, match="only directories are updated"):
         clients["here"].get(f"{ref}/nothing", tmp_path / "x", update=True)

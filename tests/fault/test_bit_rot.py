@@ -76,7 +76,7 @@ def test_each_flipped_byte_and_each_length_is_detected_and_healed(
     number = 0
     for number, data in enumerate(damages(), 1):
         replace(path, data)
-        with pytest.raises(errors.Corrupt, match="do not have the hash"):
+        with pytest.raises(errors.Corrupt, match="does not match its hash"):
             store.read(block, BUFFER)
         check_heals(store, block, number)
     assert number == 603

@@ -43,7 +43,7 @@ def replace(path: Path, data: bytes | bytearray) -> None:
     path.write_bytes(data)
 
 
-def check_condemned(store: DiskStore, match: str = "does not|do not have the hash") -> None:
+def check_condemned(store: DiskStore, match: str = "does not|does not match its hash") -> None:
     """The read fails, the bad copy is in quarantine, and a good one can take its place."""
     before = store.quarantined()
     with pytest.raises(errors.Corrupt, match=match):
@@ -117,7 +117,7 @@ def test_what_is_no_file_goes_to_quarantine(
 ) -> None:
     path.unlink()
     make(path)
-    check_condemned(store, match="cannot be read|do not have the hash")
+    check_condemned(store, match="cannot be read|does not match its hash")
 
 
 @pytest.mark.parametrize("make", [make_folder, os.mkfifo])
@@ -400,6 +400,6 @@ def test_a_disk_that_goes_is_noticed_and_so_is_that_it_is_back(tmp_path: Path) -
     assert run_on_failing_disk(tmp_path, GONE).splitlines() == [
         "read-only file system",
         "it is not mounted any more",
-        f"{tmp_path}/mounted is on another disk than when the node started: start it again",
+        f"{tmp_path}/mounted is on a different disk than at startup: restart the node",
         "input/output error",
     ]

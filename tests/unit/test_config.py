@@ -85,14 +85,14 @@ def test_data_dir_follows_xdg() -> None:
 
 
 def test_a_home_that_nobody_has_is_no_folder_of_this_name() -> None:
-    with pytest.raises(errors.ConfigError, match=r"-o: node.data_dir: the ~ at its beginning is of nobody"):
+    with pytest.raises(errors.ConfigError, match=r"-o: node.data_dir: the leading ~ names no user"):
         load(None, ["node.data_dir=~nobody-of-this-name/p2pfs"], {})
     assert load(None, ["node.data_dir=./~name"], {}).node.data_dir == Path("~name").absolute()
 
 
 def test_without_a_home_nothing_is_made_in_a_folder_called_tilde(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)  # as for a user who is in no list, without HOME
-    with pytest.raises(errors.ConfigError, match="of nobody with a home"):
+    with pytest.raises(errors.ConfigError, match="no user with a home"):
         load(None, [], {})
     assert load(None, ["node.data_dir=/srv/~x"], {}).node.data_dir == Path("/srv/~x")
 
@@ -135,10 +135,10 @@ def test_bad_values_give_line_key_and_what_is_allowed(ini: Write, section: str, 
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("name = a\n", "line 1: this stands before the first [section]"),
+        ("name = a\n", "line 1: this line comes before the first [section]"),
         ("[node]\nname\n", "line 2: neither a [section] nor key = value"),
-        ("[node]\nname = a\nname = b\n", "line 3: name is there twice"),
-        ("[node]\n[node]\n", "line 2: [node] is there twice"),
+        ("[node]\nname = a\nname = b\n", "line 3: name appears twice"),
+        ("[node]\n[node]\n", "line 2: [node] appears twice"),
         ("[node]\nname = a\n  zone = b\n", "line 2: node.name"),
         ("[node]\n = a\n", "line 2: neither a [section] nor key = value"),
         ("[node]\nname = a\n\n  b\n", "line 2: node.name"),
@@ -152,7 +152,7 @@ def test_unreadable_files(tmp_path: Path) -> None:
     assert "No such file" in refused(path=tmp_path / "none.ini")
     assert "Is a directory" in refused(path=tmp_path)
     (tmp_path / "binary").write_bytes(b"[node]\nname = \xff\n")
-    assert "no UTF-8 text (byte 14, in line 2); save it as UTF-8" in refused(path=tmp_path / "binary")
+    assert "not UTF-8 text (byte 14, in line 2); save it as UTF-8" in refused(path=tmp_path / "binary")
     (tmp_path / "huge").write_bytes(b"#" * (loading.MAX_FILE + 1))
     assert "longer than" in refused(path=tmp_path / "huge")
 
@@ -160,11 +160,11 @@ def test_unreadable_files(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("overrides", "words"),
     [
-        (["cluster.write_quorum=3", "cluster.replicas=2"], "write_quorum = 3 asks for more copies"),
+        (["cluster.write_quorum=3", "cluster.replicas=2"], "write_quorum = 3 is greater than"),
         (["node.listen=10.0.0.1:4801"], "p2pfs-node --new-secret"),
         (["cluster.seeds=a:1"], "p2pfs-node --new-secret"),
         (["node.listen=0.0.0.0:1", "cluster.secret=" + "s" * 40], "set node.advertise"),
-        (["node.advertise=0.0.0.0:1"], "no address that anybody can connect to"),
+        (["node.advertise=0.0.0.0:1"], "not an address that peers can connect to"),
         (["cluster.secret=" + "s" * 40, "cluster.secret_file=/x"], "not both"),
         (["cluster.tls_key=/x"], "missing: cluster.tls_cert, cluster.tls_ca"),
         (["repair.probe_timeout=2s"], "not be longer than repair.probe_interval"),
@@ -181,19 +181,19 @@ def test_contradictions_are_refused(overrides: list[str], words: str) -> None:
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("/srv/d  # big disk", "a comment stands on a line of its own"),
-        ("/srv/d\t; big disk", "a comment stands on a line of its own"),
-        ('"/srv/d"  # big disk', "a comment stands on a line of its own"),
-        ("$HOME/d", "$HOME is not replaced here; write ~ for the home"),
-        ('"${HOME}/d"', "${HOME} is not replaced"),
-        ("/srv/$USER", "$USER is not replaced"),
-        ("%S/p2pfs", "%S is not replaced"),
-        ("%(home)s/d", "%(home)s is not replaced"),
-        ("{{ disk }}/d", "{{ disk }} is not replaced"),
-        ("/srv/<name>/d", "<name> is not replaced"),
-        ("file:///srv/d", "file: begins no path here"),
-        ("C:\\data", "C: begins no path here"),
-        ("/srv/d,,", ",, at its end"),
+        ("/srv/d  # big disk", "a comment needs a line of its own"),
+        ("/srv/d\t; big disk", "a comment needs a line of its own"),
+        ('"/srv/d"  # big disk', "a comment needs a line of its own"),
+        ("$HOME/d", "$HOME is not expanded here; use ~ for the home"),
+        ('"${HOME}/d"', "${HOME} is not expanded"),
+        ("/srv/$USER", "$USER is not expanded"),
+        ("%S/p2pfs", "%S is not expanded"),
+        ("%(home)s/d", "%(home)s is not expanded"),
+        ("{{ disk }}/d", "{{ disk }} is not expanded"),
+        ("/srv/<name>/d", "<name> is not expanded"),
+        ("file:///srv/d", "file: is not a valid path prefix"),
+        ("C:\\data", "C: is not a valid path prefix"),
+        ("/srv/d,,", ",, is not allowed at the end"),
     ],
 )
 def test_a_slip_in_a_path_is_refused_and_makes_no_folder_of_that_name(
@@ -235,7 +235,7 @@ def test_a_port_alone_listens_on_every_interface(listen: str) -> None:
     assert "node.listen = 0.0.0.0:4802 is every interface: set node.advertise" in refused(
         f"node.listen={listen}", f"cluster.secret={SECRET}"
     )
-    assert "is no address" in refused(f"node.advertise={listen}")
+    assert "is not an address" in refused(f"node.advertise={listen}")
 
 
 def test_one_replica_alone_needs_no_other_option(ini: Write) -> None:
@@ -278,7 +278,7 @@ def test_the_configuration_may_be_named_from_home(ini: Write, monkeypatch: pytes
 def test_without_a_current_folder_a_relative_path_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     tmp_path.rmdir()
-    assert "the current folder was removed" in refused("node.data_dir=data")
+    assert "the current directory was removed" in refused("node.data_dir=data")
 
 
 # --- secrets -----------------------------------------------------------------------------------------

@@ -221,7 +221,7 @@ def test_a_stop_that_hangs_ends_with_the_process(tmp_path: Path) -> None:
     begun = time.monotonic()
     code, lines = process.end()
     assert (code, time.monotonic() - begun < 30) == (1, True), lines
-    assert "the stop takes over 0.2 s" in lines[-1]
+    assert "shutdown took over 0.2 s" in lines[-1]
 
 
 def test_hangup_reloads_what_can_change(tmp_path: Path) -> None:

@@ -61,7 +61,7 @@ def test_for_all_it_takes_root_and_a_place_that_the_service_sees(home: Path, mon
     with pytest.raises(errors.Refused, match="would not see /home/me/env/bin"):
         list(install.install(["--dry-run"]))
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    with pytest.raises(errors.Refused, match="takes root"):
+    with pytest.raises(errors.Refused, match="requires root"):
         list(install.install([]))
     with pytest.raises(errors.UsageError, match=r"\[--user\]"):
         list(install.install(["--usr"]))

@@ -57,7 +57,7 @@ def test_init_without_a_current_folder_says_so(tmp_path: Path, monkeypatch: pyte
     (tmp_path / "gone").mkdir()
     monkeypatch.chdir(tmp_path / "gone")
     (tmp_path / "gone").rmdir()
-    with pytest.raises(errors.UsageError, match="the current folder was removed"):
+    with pytest.raises(errors.UsageError, match="the current directory was removed"):
         init("node.ini", [])
 
 

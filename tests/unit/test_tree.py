@@ -208,7 +208,7 @@ def test_a_second_name_of_a_file_elsewhere_is_refused(tmp_path: Path) -> None:
     (tmp_path / "victim").write_bytes(b"precious")
     (tmp_path / "out").mkdir()
     os.link(tmp_path / "victim", tmp_path / "out" / "file")
-    with TreeWriter(tmp_path / "out") as writer, pytest.raises(errors.Refused, match="several names"):
+    with TreeWriter(tmp_path / "out") as writer, pytest.raises(errors.Refused, match="several hard links"):
         writer.open_file(b"file")
 
 
@@ -295,7 +295,7 @@ def test_two_names_that_are_one_to_the_file_system_are_refused(
     assert after == before
     with TreeWriter(tmp_path / "again") as writer:
         put(writer, one, b"1")
-        with pytest.raises(errors.Refused, match="one to this file system"):
+        with pytest.raises(errors.Refused, match="the same name on this file system"):
             writer.open_file(other)
 
 

@@ -113,7 +113,7 @@ def test_a_bug_at_the_door_costs_one_connection_and_not_all_that_come_after(
         patch.setattr(node.server._limiter, "_may_begin", fail)
         with node.raw() as sock:
             assert read_all(sock) == b""
-    assert "could not be taken in" in caplog.text
+    assert "could not be accepted" in caplog.text
     ask(node, material(tmp_path / "friend")).close()
 
 

@@ -298,7 +298,7 @@ def test_another_node_at_that_address_is_not_told_anything(host: Host, tmp_path:
 def test_who_has_the_token_too_cannot_pass_another_cluster_off_as_this_one(tmp_path: Path) -> None:
     with hosting(tmp_path, "b" * 64) as impostor:
         text = impostor.invite(cluster=CLUSTER)
-        with pytest.raises(errors.IdentityRefused, match="of another cluster than the invitation names"):
+        with pytest.raises(errors.IdentityRefused, match="a different cluster than the invitation"):
             ask(parse_token(text), "b")
 
 

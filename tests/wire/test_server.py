@@ -495,7 +495,7 @@ def test_the_control_socket_has_its_mode_and_replaces_a_dead_one(tmp_path: Path)
     server.close()
     assert not path.exists()
     path.write_text("mine")
-    with pytest.raises(errors.Refused, match="no socket"):
+    with pytest.raises(errors.Refused, match="not a socket"):
         Server(spawn, semaphore).listen_unix(str(path), 0o600)
     assert path.read_text() == "mine"
 

@@ -148,7 +148,7 @@ def test_a_joining_node_without_room_fetches_nothing_in_vain(tmp_path: Path) -> 
         wait_until(is_displaced, COMING_S, "it knows that others hold its share")
         wait_healthy(cluster[0])
         status = cluster[0].json("status", check=False)[0]
-        assert any("no room" in reason and "node-z" in reason for reason in status["reasons"])
+        assert any("no free space" in reason and "node-z" in reason for reason in status["reasons"])
         assert below(disks(cluster), roots, 2) == 0
         fetched = small.metric("p2pfs_blocks_fetched_total")
         small.cli("audit", "--wait", check=False)

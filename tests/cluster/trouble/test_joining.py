@@ -132,10 +132,10 @@ def test_what_is_there_is_not_overwritten_and_no_token_is_used_up_for_it(first: 
     again = new_node(tmp_path, "a")
     files = [tmp_path / "a.conf" / name for name in ("node.ini", "secret")]
     before = [file.read_bytes() for file in files]
-    assert "is there already" in refused(again.make("init"))
-    assert "is there already" in refused(again.make("join", token))
+    assert "already exists" in refused(again.make("init"))
+    assert "already exists" in refused(again.make("join", token))
     files[0].rename(tmp_path / "elsewhere")
-    assert "secret is there already: is this machine a member?" in refused(again.make("join", token))
+    assert "secret already exists: is this machine a member?" in refused(again.make("join", token))
     assert f"{first.data_dir} is in use" in refused(again.make("init"))
     files[1].rename(tmp_path / "elsewhere too")
     assert f"{first.data_dir} belongs to a cluster already" in refused(again.make("init"))

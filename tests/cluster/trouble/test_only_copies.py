@@ -21,8 +21,8 @@ def test_a_node_with_an_only_copy_is_needed_until_the_pin_is_raised(cluster: Clu
     assert [node.cli("can-stop").stdout for node in others] == ["this node can be switched off\n"] * 2
 
     assert a.status()["scarce_pins"] == 1
-    assert "1 of the pins want fewer copies than 2" in a.cli("status", check=False).stdout
+    assert "1 of the pins have a replica count below 2" in a.cli("status", check=False).stdout
     assert others[0].json("raise") == [{"pins": 1, "replicas": 2}]
     wait_until(lambda: holder.cli("can-stop", check=False).returncode == 0, 60, "another member has it, too")
     assert [node.status()["scarce_pins"] for node in cluster] == [0, 0, 0]
-    assert "nothing wants fewer than 2 copies" in a.cli("raise", "precious").stdout
+    assert "no pin is set to fewer than 2 replicas" in a.cli("raise", "precious").stdout

@@ -46,7 +46,7 @@ def check_every_view_tells_of_the_shortage(node: Node) -> None:
         assert stats.WHOLE not in client.shards()
     for words in ["status"], ["top"], ["df"], ["explain", "file"]:
         text = node.cli(*words, check=False).stdout
-        assert SHORTAGE in text and not re.search("to go|taken over|all with their|nothing to do", text), text
+        assert SHORTAGE in text and not re.search("to go|taken over|all fully replicated|nothing to do", text), text
 
 
 def test_three_replicas_on_two_nodes(tmp_path: Path) -> None:
@@ -59,7 +59,7 @@ def test_three_replicas_on_two_nodes(tmp_path: Path) -> None:
 
         def is_out() -> bool:
             rows = a.json("explain", "file", check=False)
-            return "node-c" not in rows[0]["owners"] and "not through" not in str(a.status()["reasons"])
+            return "node-c" not in rows[0]["owners"] and "not caught up" not in str(a.status()["reasons"])
 
         wait_until(is_out, WAIT_S, "out_after has passed, and the audits have counted again")
         check_every_view_tells_of_the_shortage(a)

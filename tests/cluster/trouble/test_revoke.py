@@ -93,7 +93,7 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
             done = a.cli("forget", "--revoke", "node-c")
             assert row["id"] in done.stdout
             assert "replace the secret now" in done.stdout
-            assert "not told yet" not in done.stdout
+            assert "not notified yet" not in done.stdout
             # At once, and on every node: what was open is closed, what is new is refused, whatever is asked.
             with pytest.raises(errors.Unreachable):
                 old.request("DIGESTS")

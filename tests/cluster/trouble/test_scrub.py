@@ -200,7 +200,7 @@ def test_what_was_verified_survives_a_kill(cluster: Cluster, contents: dict[str,
     assert restart(node.kill) < DAY_S
     assert restart(node.stop) < DAY_S
     assert restart(damage) > 8 * DAY_S
-    assert "its checksum does not fit" in node.log()
+    assert "its checksum does not match" in node.log()
     cluster.wait_alive()
 
 

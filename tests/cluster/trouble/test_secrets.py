@@ -143,7 +143,7 @@ def reloads(node: Node) -> None:
     """SIGHUP with a second secret, with one that is none, with a file that others can read; a dump of all greenlets."""
     path = Path(node.options["cluster.secret_file"])
     for text, mode, says in (
-        (f"{OURS}\n{NEXT}\n", 0o600, "configuration reloaded"), (f"{OURS}\n{BAD}\n", 0o600, "that is no secret"),
+        (f"{OURS}\n{NEXT}\n", 0o600, "configuration reloaded"), (f"{OURS}\n{BAD}\n", 0o600, "invalid secret"),
         (f"{OURS}\n", 0o644, f"chmod 600 {path}"),
     ):
         path.write_text(text)

@@ -61,7 +61,7 @@ def test_the_last_one_is_alone_once_the_other_was_struck() -> None:
     now = time.monotonic()
     cluster.membership.merge(now, [Member("other", "other", ("127.0.0.1:2",), state="dead")], "")
     assert cluster.quorum(2) == 2
-    assert "away" in obstacle(cluster)
+    assert "dead" in obstacle(cluster)
     cluster.membership.forget(now, "other")
     assert cluster.quorum(2) == 1
     assert obstacle(cluster) == ""

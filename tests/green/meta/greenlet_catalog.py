@@ -294,7 +294,7 @@ def test_a_new_node_that_has_met_nobody_does_not_say_that_there_is_no_such_name(
 ) -> None:
     monkeypatch.setattr(View, "knows_nobody", True)
     monkeypatch.setattr(anti_entropy, "CATCH_UP_S", 0.01)
-    with pytest.raises(errors.Unready, match="has met no other yet"):
+    with pytest.raises(errors.Unready, match="has not contacted any other member"):
         world.anti_entropy["n0"].catch_up()
 
 
@@ -316,9 +316,9 @@ def test_comparing_with_all_names_those_that_are_away_and_those_that_do_not_answ
     world.silent = {"n1"}
     assert world.anti_entropy["n0"].compare_all() == {"n1": "n1 does not answer"}
     world.cut("n2")
-    assert world.anti_entropy["n0"].compare_all() == {"n1": "n1 does not answer", "n2": "it is away"}
+    assert world.anti_entropy["n0"].compare_all() == {"n1": "n1 does not answer", "n2": "it is dead"}
     world.behind_firewalls = {"n1"}
-    assert world.anti_entropy["n0"].compare_all() == {"n1": "it cannot be reached", "n2": "it is away"}
+    assert world.anti_entropy["n0"].compare_all() == {"n1": "it cannot be reached", "n2": "it is dead"}
 
 
 def test_of_two_halves_the_later_writer_wins_pin_or_tombstone(world: World) -> None:
@@ -895,7 +895,7 @@ def test_who_refuses_a_stamp_is_not_level_with_who_has_it_and_neither_is_that_on
     ahead = some(1, stamp=hlc.stamp_of(world.now_ms + 2 * DAY_S * 1000))
     other.run(other.catalog.merge, ahead + some(2, 5))
     assert "over a day in the future" in world.anti_entropy["n0"].compare_all()["n1"]
-    assert "no stamp so far in the future" in world.anti_entropy["n1"].compare_all()["n0"]
+    assert "a timestamp so far in the future" in world.anti_entropy["n1"].compare_all()["n0"]
     assert world.anti_entropy["n0"].levels.direct_ms("n1") == world.anti_entropy["n1"].levels.direct_ms("n0") == 0
     assert one.run(one.catalog.counts) == (2, 0), "the others came"
     world.pass_days(2)
@@ -951,7 +951,7 @@ def test_tombstones_that_one_has_let_go_of_hold_nobody_up(world: World) -> None:
 def test_a_bucket_without_end_is_given_up(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(anti_entropy, "BUCKET_BYTES", 1000)
     world.nodes["n1"].merge(some(3000))
-    with pytest.raises(errors.TooBig, match="over 1000 bytes of records in bucket"):
+    with pytest.raises(errors.TooBig, match="over 1000 bytes of records in catalog partition"):
         world.compare("n0 n1")
 
 
@@ -965,7 +965,7 @@ def test_a_bucket_that_comes_for_ever_is_given_up(world: World, monkeypatch: pyt
     monkeypatch.setattr(anti_entropy, "COMPARE_S", 0.3)
     monkeypatch.setattr(Wires, "stream", lambda *_, body: Trickle([], b""))
     world.nodes["n1"].merge(some(1))
-    with green.deadline(30, "the comparison"), pytest.raises(errors.DeadlinePassed, match="levelling bucket"):
+    with green.deadline(30, "the comparison"), pytest.raises(errors.DeadlinePassed, match="syncing catalog"):
         world.compare("n0 n1")
 
 

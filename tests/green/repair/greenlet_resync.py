@@ -106,7 +106,7 @@ def test_a_bad_copy_that_stays_in_its_place_is_not_called_healed(
     monkeypatch.setattr(site.local.store, "read", read)
     site.repair.heal(LIVE.block)
     site.wait(lambda: "could not be moved to quarantine" in caplog.text)
-    assert f"there is no good copy of {CID(RAW, LIVE.block)} here" in caplog.text
+    assert f"there is no good replica of {CID(RAW, LIVE.block)} here" in caplog.text
     assert site.repair.fetched_blocks == 0
 
 

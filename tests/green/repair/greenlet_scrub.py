@@ -238,6 +238,6 @@ def test_on_a_full_disk_it_goes_on_in_memory_and_says_so_once(
             assert run.over.wait(30) and run.result()["is_done"]
         assert (scrub.oldest_s() or 0) < DAY_S
         assert not (world.folder / scrub_state.FILE).exists()
-    assert caplog.text.count("is not remembered on disk") == 1
+    assert caplog.text.count("cannot save the scrub progress") == 1
     scrub.stop()
     assert (world.new().oldest_s() or 0) < DAY_S, "at the stop there was room"

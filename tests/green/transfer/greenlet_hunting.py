@@ -94,7 +94,7 @@ def test_a_damaged_block_is_called_damaged_where_nobody_can_be_asked() -> None:
     cid = CID(RAW, multihash(SHA2_256, data))
     world.local.put(cid.multihash, memoryview(data))
     world.local.store._blocks[cid.multihash] = b"other bytes", 1  # type: ignore[attr-defined]
-    with pytest.raises(errors.Corrupt, match="damaged copies on: me"):
+    with pytest.raises(errors.Corrupt, match="damaged replicas on: me"):
         world.fetch(cid)
     world.close()
 

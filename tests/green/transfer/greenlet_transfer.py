@@ -69,7 +69,7 @@ def test_wrong_bytes_are_not_returned_and_the_liar_is_named(world: World) -> Non
     assert "wrong bytes" in liar.last_error
     assert liar.is_avoided
     honest.lies = True
-    with pytest.raises(errors.Corrupt, match="damaged copies on"):
+    with pytest.raises(errors.Corrupt, match="damaged replicas on"):
         world.fetch(cid)
 
 

@@ -35,7 +35,7 @@ def test_an_argument_of_another_type_is_refused_by_its_name(method: str, name: s
     }
     client = Client("/none.sock")
     for wrong in (object(), io, *([] if "Sequence" in hint else [["x"]])):
-        with pytest.raises(errors.UsageError, match=f"{method}: {name}: .* wanted, not {type(wrong).__name__}"):
+        with pytest.raises(errors.UsageError, match=f"{method}: {name}: expected .*, not {type(wrong).__name__}"):
             function(client, **needed | {name: wrong})
 
 
@@ -43,7 +43,7 @@ def test_bytes_are_no_source_and_the_message_says_what_is() -> None:
     with pytest.raises(errors.UsageError) as caught:
         Client("/none.sock").store(b"x")  # type: ignore[arg-type]
     assert str(caught.value) == (
-        "store: source: text, a path or an open binary file is wanted, not bytes; io.BytesIO makes a file of them"
+        "store: source: expected text, a path or an open binary file, not bytes; wrap the bytes in io.BytesIO"
     )
 
 

@@ -122,10 +122,10 @@ def test_version(run: Runner) -> None:
     [
         ([], "a verb is missing"),
         (["stroe", "x"], "did you mean store?"),
-        (["remove", "x"], "'remove' is no verb, did you mean rm?"),
+        (["remove", "x"], "'remove' is not a verb, did you mean rm?"),
         (["delete", "id"], "did you mean rm?"),
         (["add", "x"], "did you mean store?"),
-        (["get", "f", "x", "-o", "y"], "x and --output=y both say where to put it"),
+        (["get", "f", "x", "-o", "y"], "x and --output=y both name the destination"),
         (["--timeout", "3s", "du"], "did you mean stat?"),
         (["cat", DIGEST, "x"], f"p2pfs-cli cat sha256:{DIGEST}"),
         (["get"], "usage: p2pfs-cli [options] get"),
@@ -137,7 +137,7 @@ def test_version(run: Runner) -> None:
         (["cat", "x", "--offset=1XiB"], "--offset"),
         (["cat", "x", "--offset=99999999999999999999999"], "--offset: '99999999999999999999999' is too large"),
         (["cat", "x", f"--length={'9' * 1000}GiB"], "is too large for a size"),
-        (["cat", "x", f"--length={'9' * 100_000}"], "is no size"),
+        (["cat", "x", f"--length={'9' * 100_000}"], "is not a size"),
         (["--timeout=soon", "ls"], "--timeout"),
         (["--timeout=99999999999999999999999s", "ls"], "is too large for a duration"),
         (["--node=nas:4640", "ls"], "--tls-dir"),
@@ -313,7 +313,7 @@ def test_the_deadline_is_exit_4(run: Runner, node: FakeNode) -> None:
     one, several = run("--timeout=300ms", "status"), run("--timeout=300ms", "store", "a", "b")
     is_over.set()
     assert (one.returncode, several.returncode) == (4, 4)
-    late = "not done within 0.3 s; give it more with --timeout\n"
+    late = "not done within 0.3 s; increase --timeout\n"
     assert one.stderr.decode() == f"p2pfs-cli: error: {late}"
     assert several.stderr.decode() == f"p2pfs-cli: error: a: {late}p2pfs-cli: error: b: {late}"
 
@@ -462,7 +462,7 @@ def test_interrupted_in_mid_get(run: Runner, node: FakeNode, number: signal.Sign
     assert part.endswith(local_files.SUFFIX)
     assert (output, messages.decode().splitlines()) == (b"", [
         "p2pfs-cli: error: interrupted",
-        f"p2pfs-cli: what came so far is in {part}: the same get goes on from there; else remove it",
+        f"p2pfs-cli: the partial download is in {part}: rerun the same get to resume, or remove it",
     ])
     node.hooks["FETCH"] = usual
     assert run("get", "f").returncode == 0

@@ -16,7 +16,7 @@ from p2pfs.core.protocol import wire
 from tests.unit.client.fake_node import FakeNode, Gone, Talk, data_of
 from tests.unit.client.runner import WAIT_S, Runner
 
-LATE = b"p2pfs-cli: error: not done within 0.5 s; give it more with --timeout\n"
+LATE = b"p2pfs-cli: error: not done within 0.5 s; increase --timeout\n"
 
 
 @pytest.mark.parametrize("words", [("id", "-"), ("store", "-"), ("stat", "-"), ("import", "fifo"), ("id", "-", "-")])

@@ -43,16 +43,16 @@ def cli(node: FakeNode, capfd: pytest.CaptureFixture[str]) -> Any:
 @pytest.mark.parametrize(
     ("args", "text"),
     [
-        ("audit", "the audit has begun; p2pfs-cli status shows how far it is\n"),
+        ("audit", "the audit has begun; p2pfs-cli status shows its progress\n"),
         ("audit --wait", "compared 2 pins, 100 blocks (100 MiB), in 2.5 s\nfetched 12 blocks (12.0 MiB), "
-         "gave up 3 blocks (3.00 MiB), collected 0 blocks; 0 blocks missing\n"),
-        ("scrub", "the scrub has begun; p2pfs-cli status shows how far it is\n"),
+         "released 3 blocks (3.00 MiB), collected 0 blocks; 0 blocks missing\n"),
+        ("scrub", "the scrub has begun; p2pfs-cli status shows its progress\n"),
         ("scrub --wait", "verified 40 blocks (40.0 MiB) in 3.0 s: 2 bad, 2 of them healed\n"),
-        ("gc", "collected 5 blocks (5.00 MiB); 1 block (1.00 MiB) unwanted and waiting for the end of their grace\n"),
-        ("gc --dry-run", "would collect 5 blocks (5.00 MiB); 1 block (1.00 MiB) unwanted "
-         "and waiting for the end of their grace\n"),
-        ("drain --wait", "drained: the others have all that was here; this node can be stopped\n"),
-        ("raise", "2 pins raised to 3 copies; p2pfs-cli status shows how far it is\n"),
+        ("gc", "collected 5 blocks (5.00 MiB); 1 block (1.00 MiB) unreferenced and waiting for gc_grace to pass\n"),
+        ("gc --dry-run", "would collect 5 blocks (5.00 MiB); 1 block (1.00 MiB) unreferenced "
+         "and waiting for gc_grace to pass\n"),
+        ("drain --wait", "drained: all data is on the other nodes; this node can be stopped\n"),
+        ("raise", "2 pins raised to 3 replicas; p2pfs-cli status shows its progress\n"),
         ("can-stop", "this node can be switched off\n"),
         ("forget b", f"b {'b' * 12} is forgotten\n"),
         ("invite", "p2pfs-join-abc\n"),
@@ -85,7 +85,7 @@ def test_removed_names_are_listed_for_people_pipes_and_scripts(
     assert cli("ls", "--removed", "--sort=name", "--reverse", "[ab]") == (0, lines["b"] + lines["a"], "")
     code, output, error = cli("ls", "--removed", "b", "c", "a")
     assert (code, output) == (errors.NotFound.exit_code, lines["b"] + lines["a"])
-    assert "no removed name is like 'c'" in error
+    assert "no removed name matches 'c'" in error
     assert [set(row) for row in run.json("ls", "--removed", "a")] == [set(Listed._fields)]
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     first, *rows = cli("ls", "--removed")[1].splitlines()
@@ -98,7 +98,7 @@ def test_patterns_are_restored_and_tried(node: FakeNode, cli: Any, run: Runner) 
     for name in cids:
         cli("rm", name)
     code, seen, output = on_terminal(run, "restore", "--dry-run", "x/*")
-    assert (code, seen) == (0, "2 versions would come back\r\n") and output.count(b"\n") == 2
+    assert (code, seen) == (0, "2 versions would be restored\r\n") and output.count(b"\n") == 2
     assert not node.pinned
     assert cli("restore", "x/*") == (0, "".join(f"{cids[name]}  {name}\n" for name in ("x/2", "x/1")), "")
     assert cli("restore", "x/*")[0] == errors.NotFound.exit_code
@@ -126,8 +126,8 @@ def test_who_removes_is_told_what_undoes_it(names: str, pattern: str | None, say
         ("AUDIT", "audit", {"missing_blocks": 2}, 0, ""),
         ("SCRUB", "scrub --wait", {"healed_blocks": 1}, 1, "1 of 2 bad not healed"),
         ("SCRUB", "scrub", {"healed_blocks": 1}, 0, ""),
-        ("GC", "gc", {"held_up": "b: away"}, 1, "held up: b: away"),
-        ("GC", "gc --dry-run", {"held_up": "b: away"}, 0, "held up: b: away"),
+        ("GC", "gc", {"held_up": "b: away"}, 1, "blocked: b: away"),
+        ("GC", "gc --dry-run", {"held_up": "b: away"}, 0, "blocked: b: away"),
         ("CANSTOP", "can-stop", {"can_stop": False, "reasons": ["it has the only copy"]}, 1, "it has the only copy"),
         ("CANSTOP", "can-stop", {"remarks": ["stores would fail"]}, 0, ""),
         ("DRAIN", "drain --wait", {"is_drained": False, "left_blocks": 2}, 1, ""),
@@ -190,9 +190,9 @@ def test_a_healthy_cluster_is_told_in_few_lines(node: FakeNode, cli: Any) -> Non
     lines = output.splitlines()
     assert lines[0] == "healthy"
     assert [line.split()[0] for line in lines[1:]] == [
-        "blocks", "copies", "pins", "audit", "scrub", "space", "members", "node",
+        "blocks", "replicas", "pins", "audit", "scrub", "space", "members", "node",
     ]
-    assert lines[1] == "blocks      100 blocks (100 MiB) live, all with their copies"
+    assert lines[1] == "blocks      100 blocks (100 MiB) live, all fully replicated"
 
 
 def lines_of(node: FakeNode, now: float = 1700000060.0) -> list[str]:
@@ -218,18 +218,19 @@ def test_what_is_lost_at_risk_and_under_way_is_told(node: FakeNode) -> None:
     lines = lines_of(node)
     assert lines[:3] == ["lost", "  a", "  b"]
     for line in (
-        "blocks      100 blocks (100 MiB) live: 1 block (1.00 MiB) lost, 2 blocks (2.00 MiB) with a single copy, "
-        "6 blocks (6.00 MiB) below their copies in all",
+        "blocks      100 blocks (100 MiB) live: 1 block (1.00 MiB) lost, 2 blocks (2.00 MiB) with a single replica, "
+        "6 blocks (6.00 MiB) under-replicated",
         "left        3.00 MiB to copy or move, 2 m 5 s to go",
         f"lost        {CID}  photos: 1 block (1.00 MiB)",
         f"lost        {CID}  (no name): 1 block (1.00 MiB)",
-        "audit       compare, 12 of 256; the last pass ended 1 m ago and took 2.5 s; not through with the last change",
-        "gc          held up: b: away",
-        f"unreadable  {CID}: below it a branch cannot be read; p2pfs-cli explain {CID}",
-        "scrub       every block verified within 3 d (wanted: 30 d); under way, 10 blocks (10.0 MiB) since the start, "
+        "audit       compare, 12 of 256; the last pass ended 1 m ago and took 2.5 s; "
+        "the latest change is not processed yet",
+        "gc          blocked: b: away",
+        f"unreadable  {CID}: a branch block below it is unreadable; p2pfs-cli explain {CID}",
+        "scrub       every block verified within 3 d (target: 30 d); running, 10 blocks (10.0 MiB) since the start, "
         "1 bad",
-        "space       90 blocks (90.0 MiB) here, 1000 MiB free; not all counted yet",
-        "quarantine  files of bad blocks: 2",
+        "space       90 blocks (90.0 MiB) here, 1000 MiB free; still counting",
+        "quarantine  corrupt block files: 2",
     ):
         assert line in lines
     assert any(line.startswith("drain ") for line in lines)
@@ -240,9 +241,9 @@ def test_what_nobody_knows_is_not_made_up(node: FakeNode) -> None:
     node.status["audit"] |= {"last_end": None, "last_s": None}
     node.status["scrub"] |= {"oldest_s": None, "is_running": False}
     lines = lines_of(node)
-    assert "left        1.00 MiB to copy or move, nobody can know how long" in lines
-    assert "audit       idle; no pass is through yet" in lines
-    assert any(line.startswith("scrub       not every block was verified yet") for line in lines)
+    assert "left        1.00 MiB to copy or move, time remaining unknown" in lines
+    assert "audit       idle; no pass has finished yet" in lines
+    assert any(line.startswith("scrub       not every block has been verified yet") for line in lines)
     node.status = dict(fake_upkeep.STATUS)
     assert not {line.split()[0] for line in lines_of(node)} & {"blocks", "left", "audit", "scrub"}
 
@@ -251,7 +252,7 @@ def test_many_lost_pins_are_counted(node: FakeNode, cli: Any) -> None:
     node.status["lost_pins"] = [{"cid": CID, "name": str(i), "blocks": 1, "bytes": 1} for i in range(50)]
     lines = lines_of(node)
     assert sum(line.startswith("lost ") for line in lines) == health.MAX_LOST + 1
-    assert "lost        and 30 more pins; --json names them" in lines
+    assert "lost        and 30 more pins; --json lists them" in lines
     assert len(json.loads(cli("--json", "status")[1])["lost_pins"]) == 50
 
 

@@ -110,7 +110,7 @@ def test_a_time_that_never_ends_is_refused(client: Client, tmp_path: Path) -> No
             lambda seconds=seconds: client.grant("n", tmp_path / "g", role="read", expires_s=seconds),
             lambda seconds=seconds: client.invite(lasts_s=seconds),
         ):
-            with pytest.raises(errors.UsageError, match="no time that ends"):
+            with pytest.raises(errors.UsageError, match="not a valid finite duration"):
                 call()
 
 

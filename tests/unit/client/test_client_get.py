@@ -91,7 +91,7 @@ def test_room_is_compared_with_the_size_before_anything_comes(
     node.keep(tree, "f")
     node.held_bytes = 100_000
     monkeypatch.setattr(os, "statvfs", of_free(20))
-    with pytest.raises(errors.NoSpace, match=r"^out: 97.7 KiB are to come, and 80.0 KiB are free there$"):
+    with pytest.raises(errors.NoSpace, match=r"^out: 97.7 KiB are needed, but 80.0 KiB are free there$"):
         client.get("f", "out")
     assert os.listdir() == []
     assert {request[0] for request in node.requests} <= {"HELLO", "STAT"}
@@ -241,7 +241,7 @@ def test_get_of_a_directory(node: FakeNode, client: Client, here: Path) -> None:
 @pytest.mark.parametrize("name", [b"..", b".", b"", b"a/b", b"nul\0"])
 def test_a_hostile_name_in_a_directory_is_refused(node: FakeNode, client: Client, here: Path, name: bytes) -> None:
     cid = node.keep({b"good": b"1", name: b"evil"})
-    with pytest.raises(errors.Refused, match="nothing is made in"):
+    with pytest.raises(errors.Refused, match="cannot create an entry in"):
         client.get(cid, "t")
     assert not os.path.lexists("t")
     assert not (here.parent / "b").exists()
@@ -323,7 +323,7 @@ def test_what_was_put_into_a_part_is_no_part_of_the_directory(node: FakeNode, cl
         part.mkdir(mode=0o700, exist_ok=True)
         (part / place).mkdir(parents=True, exist_ok=True)
         (part / place / "more").write_bytes(b"nobody verified it")
-        with pytest.raises(errors.Refused, match=f"{place}/more. is there, and no part of"):
+        with pytest.raises(errors.Refused, match=f"{place}/more. exists, and is not part of"):
             client.get(cid, "t")
         assert not os.path.lexists("t")
         (part / place / "more").unlink()

@@ -123,7 +123,7 @@ def test_an_export_never_replaces_what_came_meanwhile(node: FakeNode, client: Cl
         usual(talk, line)
 
     node.hooks["EXPORT"] = export
-    with pytest.raises(errors.Refused, match=r"waits in (\S+)") as refused:
+    with pytest.raises(errors.Refused, match=r"is kept in (\S+)") as refused:
         client.export_car("name", "out.car")
     assert Path("out.car").read_bytes() == b"of somebody else"
     assert Path(str(refused.value).split()[-1]).read_bytes() == b"CAR of data"

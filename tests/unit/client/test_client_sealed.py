@@ -249,7 +249,7 @@ def test_keys_outside_of_the_link(
         with Client(node.address, key_file=other_key, **wrong) as other, pytest.raises(errors.Corrupt):
             other.get(link, "back")
     else:
-        with Client(node.address) as other, pytest.raises(errors.UsageError, match="this takes a"):
+        with Client(node.address) as other, pytest.raises(errors.UsageError, match="this requires a"):
             other.get(link, "back")
     assert os.listdir() == ["f"]
 
@@ -296,13 +296,13 @@ def test_a_convergent_store_never_seals_other_bytes_under_the_same_key(
 
     monkeypatch.setattr(FileEncryptor, "_seal", change_then_seal)
     # That it was changed is noticed at the end as well; but then the bytes have been sent.
-    with pytest.raises(errors.Refused, match="between its two readings"):
+    with pytest.raises(errors.Refused, match="between the two read passes"):
         keyed.store(here / "f", encrypt="convergent")
     assert node.pinned == {}
 
 
 def test_a_stream_has_no_convergent_key(keyed: Client) -> None:
-    with pytest.raises(errors.UsageError, match="two readings"):
+    with pytest.raises(errors.UsageError, match="content twice"):
         keyed.store(io.BytesIO(b"x"), encrypt="convergent")
 
 
@@ -339,7 +339,7 @@ def test_a_client_ini_that_is_out_of_reach_is_not_taken_for_none(
     way.parent.mkdir(parents=True, exist_ok=True)
     way.symlink_to(tmp_path / "not mounted")
     (tmp_path / "f").write_bytes(b"to be encrypted always")
-    with pytest.raises(errors.ConfigError, match="leads nowhere"):
+    with pytest.raises(errors.ConfigError, match="dangling symbolic link"):
         client.store(tmp_path / "f")
 
 
@@ -372,7 +372,7 @@ def test_client_ini(node: FakeNode, here: Path, no_settings: Path, key_file: Pat
             client.store(here / "f")
     for wrong, says in (
         ("[store]\nencrypt = always\nhunter2\n", "line 3: neither a"),
-        ("hunter2\n[store]\n", "line 1: this stands before"),
+        ("hunter2\n[store]\n", "line 1: this line comes before"),
     ):
         no_settings.write_text(wrong)
         with pytest.raises(errors.ConfigError, match=rf"client\.ini {says}") as caught:

@@ -135,7 +135,7 @@ def test_a_file_object_whose_bytes_are_not_those_of_a_descriptor_is_read_as_it_r
         pieces = [data[at : at + wire.MAX_PART][::-1] for at in range(0, len(data), wire.MAX_PART)]
         assert str(client.store(backwards).cid) == cid_of(b"".join(pieces)), "what the object gives, not its descriptor"
         assert client.store(again, encrypt=True).size == len(data), "and that encrypted"
-    with open("w", "wb", buffering=0) as written, pytest.raises(errors.UsageError, match="can be read"):
+    with open("w", "wb", buffering=0) as written, pytest.raises(errors.UsageError, match="a readable file"):
         client.store(written)
 
 
@@ -261,7 +261,7 @@ def test_a_node_that_reads_a_large_file_is_waited_for_while_it_tells_so(
     assert client.store("tree", progress=seen.append).size == 2 * MIB
     assert len(seen) > 8
     monkeypatch.setattr(node, "_descriptor", lambda talk: node.is_over.wait(WAIT_S))
-    with pytest.raises(errors.DeadlinePassed, match="did not take"):
+    with pytest.raises(errors.DeadlinePassed, match="did not read"):
         client.store("tree")
     node.is_over.set()
 

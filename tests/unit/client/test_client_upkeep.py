@@ -38,7 +38,7 @@ def test_one_name_that_is_lost_does_not_keep_the_others_from_coming_back(node: F
 
     node.hooks["RESTORE"] = restore
     assert sorted(one.name for one in client.restore("*", dry_run=True, patterns=True)) == names
-    with pytest.raises(errors.NotFound, match=r"2 of 3 names are back; .*its blocks are gone"):
+    with pytest.raises(errors.NotFound, match=r"2 of 3 names were restored; .*its blocks are gone"):
         client.restore("*", patterns=True)
     assert sorted(node.pinned) == ["logs/1", "logs/3"]
 

@@ -34,17 +34,17 @@ def test_nothing_is_wrong_with_a_healthy_cluster() -> None:
 
 @pytest.mark.parametrize(("changes", "said"), [
     ({"clock_ahead_s": -3600.0}, "behind those of most others"),
-    ({"write_s": 3.0}, "takes 3.0 s to keep 4 KiB"),
-    ({"disk_fault": "read-only file system"}, "takes nothing: read-only"),
+    ({"write_s": 3.0}, "takes 3.0 s to sync 4 KiB"),
+    ({"disk_fault": "read-only file system"}, "accepts no writes: read-only"),
     ({"free_bytes": 5}, "nearly full"),
-    ({"free_files": 12}, "12 more files"),
+    ({"free_files": 12}, "12 free inodes"),
     ({"file_system": "nfs4"}, "nfs4"),
     ({"max_open_files": 256}, "256 open files"),
     ({"open_files": 65000}, "has 65000"),
     ({"connections": 500}, "500 of 512 connections"),
     ({"late_s": 2.0}, "late"),
     ({"available_bytes": 1000}, "memory left"),
-    ({"state": "dead"}, "away"),
+    ({"state": "dead"}, "dead"),
     ({"error": "no answer within 8 s"}, "no answer within 8 s"),
 ])
 def test_a_fault_is_found_at_the_node_that_has_it(changes: dict[str, object], said: str) -> None:
@@ -71,7 +71,7 @@ def test_an_older_version_is_nothing_wrong() -> None:
     nodes = [healthy("a"), Facts("b", "b" * 8, "0.9", state="alive", is_older=True, clock_ahead_s=0.0)]
     told = findings(nodes)
     assert [one.is_wrong for one in told] == [False, False]
-    assert "cannot be known" in told[1].what and "0.9 on b" in told[0].what
+    assert "cannot be checked" in told[1].what and "0.9 on b" in told[0].what
 
 
 def test_nonsense_of_one_member_spoils_not_all() -> None:

@@ -162,7 +162,7 @@ def test_two_files_of_one_name_are_told_of(run: Runner, node: FakeNode) -> None:
         (run.folder / folder / "x").write_text(folder)
     done = run("store", "a/x", "b/x")
     assert done.returncode == 0
-    assert b"a/x and b/x get one name, x: it stands for the last of them" in done.stderr
+    assert b"a/x and b/x get the same name, x: it refers to the last of them" in done.stderr
     assert run("store", "a/x", "./a/x", "b").stderr == b""
     done = run("store", "--keep=1", "a/x", "b/x")
     assert (done.returncode, done.stdout) == (2, b"")

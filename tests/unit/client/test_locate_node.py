@@ -60,7 +60,7 @@ def test_the_highest_rank_that_says_it_wins() -> None:
 
 
 def test_what_contradicts_itself_or_is_not_there_is_told() -> None:
-    with pytest.raises(errors.UsageError, match="--node and --cluster name a node each"):
+    with pytest.raises(errors.UsageError, match="--node and --cluster both select a node"):
         place("x:1 - work")
     with pytest.raises(errors.UsageError, match=r"\$P2PFS_NODE and \$P2PFS_CLUSTER"):
         place(NODE="x:1", CLUSTER="work")
@@ -68,7 +68,7 @@ def test_what_contradicts_itself_or_is_not_there_is_told() -> None:
         place("- - wrok")
     with pytest.raises(errors.UsageError, match="there are work, here, half"):
         place("- - x")
-    with pytest.raises(errors.ConfigError, match=r"\[cluster half\] says no node"):
+    with pytest.raises(errors.ConfigError, match=r"\[cluster half\] does not set node"):
         place("- - half")
 
 
@@ -84,7 +84,7 @@ def test_without_client_ini_it_is_the_default_node(settings: Path) -> None:
     [
         ("[cluster work]\nnode = a:1\n[cluster  work]\n", "twice"), ("[cluster]\n", "no section"),
         ("[cluster a]\nnodes = a:1\n", "did you mean"), ("[store]\npreserve = maybe\n", "give yes or no"),
-        ("[client]\nnode = $HOME/control.sock\n", "not replaced here"),
+        ("[client]\nnode = $HOME/control.sock\n", "not expanded here"),
     ],
 )
 def test_a_slip_in_client_ini_is_told_with_its_line(settings: Path, text: str, says: str) -> None:

@@ -64,5 +64,5 @@ def test_a_line_that_says_nothing_leaves_out_nothing(line: str) -> None:
 
 
 def test_what_can_mean_nothing_is_told_with_its_line() -> None:
-    with pytest.raises(errors.UsageError, match=r"^f, line 2: .* is no pattern"):
+    with pytest.raises(errors.UsageError, match=r"^f, line 2: .* is not a valid pattern"):
         Patterns(["b", "a\\"], "f")

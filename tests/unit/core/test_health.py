@@ -55,16 +55,16 @@ def test_all_well() -> None:
 
 @pytest.mark.parametrize(("figures", "verdict", "reason"), [
     (Figures(lost_blocks=1, lost_bytes=2 * MIB, below_blocks=1, below_bytes=2 * MIB), "lost",
-     "1 block (2.00 MiB) is on no member; store the files again that have them"),
+     "1 block (2.00 MiB) is on no member; store the affected files again"),
     (Figures(silent_blocks=2, silent_bytes=5), "at-risk",
      "2 blocks (5 B) are on no member that answered"),
-    (Figures(single_blocks=1, single_bytes=5), "at-risk", "1 block (5 B) has one copy left"),
+    (Figures(single_blocks=1, single_bytes=5), "at-risk", "1 block (5 B) has only one replica left"),
     (Figures(below_blocks=1203, below_bytes=1203 * MIB), "degraded",
-     "1,203 blocks (1.17 GiB) have fewer copies than wanted"),
+     "1,203 blocks (1.17 GiB) are under-replicated"),
     (Figures(missing_blocks=3, missing_bytes=3 * MIB), "healthy",
-     "moving in: 3 blocks (3.00 MiB) to node-c, 3.0 s to go"),
+     "rebalancing: 3 blocks (3.00 MiB) to node-c, 3.0 s to go"),
     (Figures(displaced_blocks=1, displaced_bytes=7), "healthy",
-     "no room for 1 block (7 B) on node-c, others hold them; give it more room, or add a node"),
+     "no free space for 1 block (7 B) on node-c, so other nodes hold them; add space, or add a node"),
 ])
 def test_each_kind_of_block_has_its_word(figures: Figures, verdict: str, reason: str) -> None:
     health = judged({**ALL_WELL, "node-c": figures})
@@ -84,8 +84,8 @@ def test_a_disk_that_takes_nothing_degrades_as_a_member_that_is_away() -> None:
     health = judged(away=(Away("node-d", -3.0, "read-only file system"), Away("node-c", 480.0, "it does not answer")))
     assert health.verdict == "degraded"
     assert health.reasons[:2] == (
-        "the disk of node-d takes nothing, read-only file system; its shards are the others' now; mend it",
-        "the disk of node-c takes nothing, it does not answer; its shards are taken over in 8 m unless it comes back",
+        "the disk of node-d rejects writes, read-only file system; its shards have been reassigned; repair it",
+        "the disk of node-c rejects writes, it does not answer; its shards are taken over in 8 m unless it comes back",
     )
 
 
@@ -93,8 +93,8 @@ def test_who_is_away_degrades_and_the_operator_reads_until_when() -> None:
     health = judged(away=(Away("node-d", -3.0), Away("node-c", 480.0)))
     assert health.verdict == "degraded"
     assert health.reasons == (
-        "away: node-d; its shards are the others' now; bring it back, or `forget` it",
-        "away: node-c; its shards are taken over in 8 m unless it comes back",
+        "dead: node-d; its shards have been reassigned; bring it back, or `forget` it",
+        "dead: node-c; its shards are taken over in 8 m unless it comes back",
     )
 
 
@@ -106,14 +106,14 @@ def test_silent_blocks_name_who_has_to_come_back() -> None:
 def test_who_does_not_answer_degrades() -> None:
     health = judged(silent=("node-d", "node-c"))
     assert (health.verdict, health.time_to_go_s) == ("degraded", None)
-    assert health.reasons == ("no answer from node-c, node-d: what they lack is not in these figures",)
+    assert health.reasons == ("no answer from node-c, node-d: these figures omit their missing blocks",)
 
 
 def test_hints_do_not_change_the_verdict() -> None:
     health = judged(wanted=2, is_current=False)
     assert health == Health("healthy", (
-        "3 copies are wanted, the members there are can hold 2",
-        "the audit is not through with the last change yet",
+        "3 replicas are configured, but the current members can hold only 2",
+        "the audit has not caught up with the latest change yet",
     ), 0, 0.0)
 
 
@@ -193,4 +193,4 @@ def test_a_way_that_is_open_in_one_direction_only_is_no_health() -> None:
 def test_no_repair_onto_a_full_disk_is_counted_down() -> None:
     figures = {"a": Figures(below_blocks=1, below_bytes=9), "c": Figures(missing_blocks=1, missing_bytes=9)}
     health = judge(figures, [], [], 3, 3, 1000, True, full=["c"])
-    assert health.time_to_go_s is None and "c has no room" in str(health.reasons)
+    assert health.time_to_go_s is None and "c has no free space" in str(health.reasons)

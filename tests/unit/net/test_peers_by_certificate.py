@@ -177,7 +177,7 @@ def test_who_listens_with_a_clients_certificate_is_refused(
         if is_node:
             assert client.metrics() == "lies"
         else:
-            with pytest.raises(errors.IdentityRefused, match="is no node: it has a client's certificate"):
+            with pytest.raises(errors.IdentityRefused, match="is not a node: it has a client's certificate"):
                 client.metrics()
 
 

@@ -194,7 +194,7 @@ def test_a_body_that_trickles_ends_by_its_deadline_as_a_whole() -> None:
 
 def test_who_does_not_read_is_given_up(short_pair: tuple[Stream, Stream]) -> None:
     left, _ = short_pair
-    with pytest.raises(errors.DeadlinePassed, match="did not take"):
+    with pytest.raises(errors.DeadlinePassed, match="did not read"):
         left.send(b"A\r\n", bytes(64 * 1024 * 1024))
     assert left.is_gone
 

@@ -31,7 +31,7 @@ def updater(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeUpdater
 @pytest.mark.parametrize("name", [b"..", b".", b"", b"a/b", b"nul\0"])
 def test_no_name_leads_out(updater: TreeUpdater, name: bytes) -> None:
     for come in (updater.claim, updater.enter, lambda name: updater.symlink(name, b"x")):
-        with pytest.raises(errors.Refused, match="nothing is made in"):
+        with pytest.raises(errors.Refused, match="cannot create an entry in"):
             come(name)
 
 
@@ -43,13 +43,13 @@ def test_a_name_comes_once(updater: TreeUpdater) -> None:
         if name == b"b":
             updater.claim(name)
         assert list(updater.unknown([(TAG, name, 0)]))
-        with pytest.raises(errors.Refused, match="comes twice"):
+        with pytest.raises(errors.Refused, match="appears twice"):
             updater.claim(name)
 
 
 def test_two_names_that_are_one_to_the_file_system(updater: TreeUpdater, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tree_updater, "exists", lambda name, folder: name.lower() == b"a")
-    with pytest.raises(errors.Refused, match="does not tell upper from lower case"):
+    with pytest.raises(errors.Refused, match="ignores case"):
         updater.claim(b"A")
 
 

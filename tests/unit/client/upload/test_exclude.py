@@ -54,12 +54,12 @@ def test_files_of_patterns_are_read_as_people_save_them(home: Path, encoding: st
 
 
 def test_what_would_leave_out_nothing_is_told(home: Path) -> None:
-    with pytest.raises(errors.UsageError, match="a pattern begins below what is stored; write /cache"):
+    with pytest.raises(errors.UsageError, match="patterns are relative to the stored directory; write /cache"):
         choose("home", [f"{home}/cache"])
     with pytest.raises(errors.NotFound, match="absent"):
         choose("home", exclude_from="absent")
     (home.parent / "lines").write_bytes("caf\xe9".encode("latin-1"))
-    with pytest.raises(errors.ConfigError, match="lines is no UTF-8 text"):
+    with pytest.raises(errors.ConfigError, match="lines is not UTF-8 text"):
         choose("home", exclude_from="lines")
 
 

@@ -109,7 +109,7 @@ def test_an_address_that_is_none_is_refused(address: bytes) -> None:
 
 
 def test_a_form_of_a_later_version_is_told() -> None:
-    with pytest.raises(errors.Refused, match="has the form 2"):
+    with pytest.raises(errors.Refused, match="has format 2"):
         parse_token(by_hand(b"\x02" + body_of(TEXT)[1:]))
 
 

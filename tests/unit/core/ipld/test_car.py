@@ -82,7 +82,7 @@ HEADER = car.header([ONE])
     (b"\x08\xa1\x65other\x80", "unknown field"),
     (b"\x01\xbf", "no end"),
     (b"\x0a\xa1\x65roots\x9b\xff\xff", "cut off"),
-    (b"\x10\xa1\x65roots\x9b" + b"\xff" * 8, "not what CARv1 wants"),
+    (b"\x10\xa1\x65roots\x9b" + b"\xff" * 8, "not valid CARv1"),
     (HEADER + b"\x00", "empty frame"),
     (HEADER + b"\x80", "inside a length"),
     (HEADER + b"\x80" * 12, "9 bytes"),

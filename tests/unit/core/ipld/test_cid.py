@@ -144,7 +144,7 @@ def test_what_was_pasted_wrongly_is_told_from_what_is_no_cid() -> None:
     with pytest.raises(errors.BadCid, match="characters are missing"):
         CID.parse(HELLO[:-1])
     for first in "0bf":
-        with pytest.raises(errors.BadCid, match=f"SHA-256; a file is named by it so: sha256:{first}"):
+        with pytest.raises(errors.BadCid, match=f"SHA-256; refer to the file as sha256:{first}"):
             CID.parse(first + "a" * 63)
 
 

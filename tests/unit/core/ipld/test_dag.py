@@ -156,7 +156,7 @@ def test_paths() -> None:
     assert dag.resolve(store.load, outer.cid, [b"sub"]) == inner.cid
     assert dag.resolve(store.load, outer.cid, [b"sub", b"file"]) == LEAF.cid
     for path, why in [
-        ([b"nothing"], "nothing"), ([b"sub", b"file", b"x"], "no directory"), ([b"..", b"sub"], r"\.\."),
+        ([b"nothing"], "nothing"), ([b"sub", b"file", b"x"], "not a directory"), ([b"..", b"sub"], r"\.\."),
         ([b"sub", b"\xff\n"], r"\\xff"),
     ]:
         with pytest.raises(errors.NotFound, match=why):

@@ -79,7 +79,7 @@ def test_any_bytes_are_taken_or_refused(body: bytes) -> None:
     (CID_TEXT + b" %d\n" % (wire.MAX_SMALL + 1) + bytes(wire.MAX_SMALL + 1), "at most 65536"),
     ((CID_TEXT + b" 0\n") * (block_batch.MOST + 1), "over 128 blocks"),
     (CID_TEXT + b" 3", "is not CID and length"),
-    (b"nonsense 3\nabc", "is no CID"),
+    (b"nonsense 3\nabc", "is not a CID"),
     (b"x" * 1000, "is not CID and length"),
 ])
 def test_what_breaks_a_limit_is_refused(body: bytes, what: str) -> None:

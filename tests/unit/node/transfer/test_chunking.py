@@ -31,7 +31,7 @@ def test_a_file_that_hides_its_bytes_is_not_stored_as_nothing() -> None:
 def test_what_is_no_regular_file_is_refused_as_such() -> None:
     ends = os.pipe()
     try:
-        with pytest.raises(errors.Refused, match="no regular file"):
+        with pytest.raises(errors.Refused, match="not a regular file"):
             add_descriptor(new_file(), ends[0], b"pipe")
     finally:
         for end in ends:

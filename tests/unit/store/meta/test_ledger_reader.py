@@ -147,7 +147,7 @@ def test_another_programs_file_is_left_alone(tmp_path: Path) -> None:
     with sqlite3.connect(path) as db:
         db.execute("CREATE TABLE theirs (x)")
     before = path.read_bytes()
-    with pytest.raises(errors.Refused, match="no ledger of this version"):
+    with pytest.raises(errors.Refused, match="not a ledger of this version"):
         RaftStorage(path)
     assert b"theirs" in path.read_bytes()
     assert len(before) == path.stat().st_size
