@@ -211,7 +211,7 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
         except errors.P2pfsError as error:
             log.error("cannot set up the S3 access key and buckets: %s", error)
             return
-        door = node.services.s3_door
+        door = node.services.s3_gateway
         if not door.url:
             log.error("S3 clients are not served: %s", door.why_closed)
             return

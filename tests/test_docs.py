@@ -171,7 +171,7 @@ def test_the_page_on_encryption_says_the_format() -> None:
         assert f"`{number}`" in section("ENCRYPTION.md", "Formats")
     for label in (index.CONTEXT, keys._OF_KEY_FILE, keys._OF_CONTENT, keys._HEADER_OF_CONTENT):
         assert re.search(rf'[`"]{label.decode()}[`"]', text), label
-    least, most = keys.SCRYPT_LOG_N_LEAST, keys.SCRYPT_LOG_N_MOST
+    least, most = keys.SCRYPT_LOG_N_LEAST, keys.MAX_SCRYPT_LOG_N
     assert f"r = {keys.SCRYPT_R}, p = 1, 32 bytes); {least} to {most}, {keys.SCRYPT_LOG_N} when stored" in text
     assert f"at most {links.MAX_CHARS} characters" in text
     assert f"at most {index.MAX_LINE_BYTES} bytes:" in text and f"At most {index.MAX_DEPTH} directories deep" in text

@@ -17,13 +17,13 @@ from devtools.bench.table import Row, Series, bytes_of_work
 from devtools.harness.cluster import Cluster
 from devtools.harness.network import Network
 from devtools.harness.processes import MIB
-from p2pfs.core.peer_window import LEAST, MOST
+from p2pfs.core.peer_window import LEAST, MAX_WINDOW
 
 FILE_MIB = 256
 ROUND_TRIPS_MS = (0, 10, 50, 100)
 PLAIN = {
-    (1, "all"): "one stream", (MOST, "all"): "streams",
-    (LEAST, "each"): "block and answer", (MOST, "each"): "block and answer",
+    (1, "all"): "one stream", (MAX_WINDOW, "all"): "streams",
+    (LEAST, "each"): "block and answer", (MAX_WINDOW, "each"): "block and answer",
 }
 """Connections, what each of them waits for, and what that is like. The last two are the least and the widest window."""
 PORT = 4801

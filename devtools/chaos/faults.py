@@ -25,7 +25,7 @@ from devtools.harness.clocks import DAY_S
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk
 from p2pfs import Client, errors
-from p2pfs.core.raft.voter_selection import wanted_keepers
+from p2pfs.core.raft.voter_selection import wanted_voters
 
 TROUBLE = ("kill", "pause", "split", "oneway", "slow", "full", "clock", "jump", "readonly", "unmount")
 DAMAGE = ("flip", "truncate", "vanish", "catalog", "wipe", "page", "restore", "rollback", "fork")
@@ -71,7 +71,7 @@ class Step(NamedTuple):
 def plan(seed: int, lane: Sequence[str], size: int) -> Iterator[Step]:
     """The endless plan of one lane, for so many nodes. The same for the same arguments."""
     dice = random.Random(f"{seed}/{'/'.join(lane)}/{size}")
-    minority = max(1, (wanted_keepers(size) - 1) // 2)
+    minority = max(1, (wanted_voters(size) - 1) // 2)
     max_nodes = {"kill": size, "pause": 2, "split": max(1, size // 2), "slow": size, "restore": minority}
     kinds: list[str] = []
     while lane:

@@ -25,7 +25,7 @@ from devtools.harness.processes import run
 from devtools.harness.s3 import Answer, S3Client
 from p2pfs import errors
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.raft.voter_selection import wanted_keepers
+from p2pfs.core.raft.voter_selection import wanted_voters
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 
@@ -166,7 +166,7 @@ class World(Started):
 
     def await_voters(self) -> list[Node]:
         """Until there are as many voters as there should be, and all nodes have caught up. Raises TimeoutError."""
-        count = wanted_keepers(len(self.nodes))
+        count = wanted_voters(len(self.nodes))
 
         def voters() -> list[Node] | None:
             with contextlib.suppress(errors.P2pfsError):

@@ -50,7 +50,7 @@ def parse_blocks(body: bytes) -> list[tuple[CID, bytes]]:
 
 def check_blocks(blocks: list[tuple[CID, bytes]]) -> None:
     """No more than a body may have; packed, they are the same."""
-    assert len(blocks) <= block_batch.MOST and all(len(data) <= wire.MAX_SMALL for _, data in blocks)
+    assert len(blocks) <= block_batch.MAX_BLOCKS_PER_BATCH and all(len(data) <= wire.MAX_SMALL for _, data in blocks)
     # The data of an identity CID stands in its name: nobody sends it as a block.
     sent = [(cid, data) for cid, data in blocks if not cid.is_identity]
     assert parse_blocks(block_batch.pack(sent)) == sent
@@ -58,12 +58,12 @@ def check_blocks(blocks: list[tuple[CID, bytes]]) -> None:
 
 def parse_cids(body: bytes) -> list[CID]:
     """A body of CIDs."""
-    return block_batch.unpack_cids(body, block_batch.MOST)
+    return block_batch.unpack_cids(body, block_batch.MAX_BLOCKS_PER_BATCH)
 
 
 def check_cids(cids: list[CID]) -> None:
     """No more than a body may have; packed, they are the same."""
-    assert len(cids) <= block_batch.MOST
+    assert len(cids) <= block_batch.MAX_BLOCKS_PER_BATCH
     assert parse_cids(block_batch.pack_cids(cids)) == cids
 
 
@@ -78,7 +78,7 @@ Outcomes = list[int | errors.P2pfsError | None]
 
 def parse_outcomes(body: bytes) -> Outcomes:
     """What became of as many blocks as there are lines, and as one request can have."""
-    return block_batch.parse_outcomes(body, min(body.count(b"\n") + 1, block_batch.MOST))
+    return block_batch.parse_outcomes(body, min(body.count(b"\n") + 1, block_batch.MAX_BLOCKS_PER_BATCH))
 
 
 def check_outcomes(outcomes: Outcomes) -> None:

@@ -149,7 +149,7 @@ class Sealed:
     def _get_file(self, target: Target, part: str, where: str, force: bool, progress: OnProgress | None) -> None:
         file = self._file(target)
         with local_files.part_file(part, target.kept.mode is not None) as fd:
-            local_files.check_room(part, where, file.size)
+            local_files.check_space(part, where, file.size)
             decrypt.read_into(self._calls, file, fd, self._deadline, progress)
             target.kept.set_on(fd)
             os.fsync(fd)

@@ -142,7 +142,7 @@ def check_target(target: str, kind: str, force: bool) -> None:
         raise errors.Refused(f"{target} exists; {hint}, or give another name")
 
 
-def check_room(part: str, target: str, size_bytes: int) -> None:
+def check_space(part: str, target: str, size_bytes: int) -> None:
     """Raise NoSpace if the download does not fit, allowing for what its part already holds."""
     disk = os.statvfs(os.path.dirname(part) or ".")
     free = (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize

@@ -19,7 +19,7 @@ import collections
 import math
 
 LEAST = 4
-MOST = 12
+MAX_WINDOW = 12
 """With the other connection pools, this is half of a member's limit (`net/connection_limits.CONNECTIONS_PER_MEMBER`).
 """
 LINE_BYTES_S = 125e6
@@ -46,7 +46,7 @@ class Window:
     def note_block(self, seconds: float) -> None:
         """Record the time from sending a block to its response, excluding the wait for a connection."""
         is_quick = seconds < QUICK_S + self._travel_s
-        self._open = min(MOST, self._open + 1) if is_quick else LEAST
+        self._open = min(MAX_WINDOW, self._open + 1) if is_quick else LEAST
 
     @property
     def _travel_s(self) -> float:
@@ -54,5 +54,5 @@ class Window:
 
     @property
     def size(self) -> int:
-        """The number of concurrent blocks, from LEAST to MOST; LEAST until there are measurements."""
+        """The number of concurrent blocks, from LEAST to MAX_WINDOW; LEAST until there are measurements."""
         return max(LEAST, min(self._open, math.ceil(self._travel_s * LINE_BYTES_S / BLOCK_BYTES)))

@@ -23,7 +23,7 @@ _SHARDS = re.compile(rb"[0-6]{%d}" % SHARDS)
 
 STEP_S = 10
 STEPS = 360
-MOST = 1 << 53
+MAX_EXACT_INTEGER = 1 << 53
 """The limit of exact integers in JavaScript."""
 
 
@@ -75,7 +75,7 @@ def parse_traffic(body: bytes) -> list[Traffic]:
 
 def _step(row: object) -> Traffic:
     if not isinstance(row, list) or len(row) != len(Traffic._fields) \
-            or not all(type(value) is int and 0 <= value < MOST for value in row):
+            or not all(type(value) is int and 0 <= value < MAX_EXACT_INTEGER for value in row):
         raise errors.ProtocolError(f"a step in an answer to TRAFFIC has the counts {', '.join(Traffic._fields)}")
     return Traffic(*row)
 
@@ -88,7 +88,7 @@ def traffic_to_wire(steps: Iterable[Traffic]) -> bytes:
 def add_up(hours: Iterable[list[Traffic]]) -> list[Traffic]:
     """Sum the traffic series of several nodes, aligned at their last step."""
     sums = [
-        Traffic(*(min(MOST - 1, sum(values)) for values in zip(*steps, strict=True)))
+        Traffic(*(min(MAX_EXACT_INTEGER - 1, sum(values)) for values in zip(*steps, strict=True)))
         for steps in itertools.zip_longest(*(reversed(hour) for hour in hours), fillvalue=Traffic())
     ]
     return sums[::-1]

@@ -12,7 +12,7 @@ ROOT_SALT_BYTES = 16
 SCRYPT_LOG_N = 17
 """2^17 blocks of 1 KiB: each guess costs 128 MiB and a few tenths of a second."""
 SCRYPT_LOG_N_LEAST = 14
-SCRYPT_LOG_N_MOST = 20
+MAX_SCRYPT_LOG_N = 20
 """A link can make its reader allocate at most 1 GiB."""
 SCRYPT_R = 8
 _OF_KEY_FILE = b"p2pfs 1 key file"
@@ -41,8 +41,8 @@ def key_of_file(secret: bytes, salt: bytes) -> bytes:
 
 def key_of_passphrase(passphrase: bytes, salt: bytes, log_n: int) -> bytes:
     """Derive a root's key from a passphrase with scrypt (RFC 7914), r = 8 and p = 1. Raises UsageError."""
-    if not SCRYPT_LOG_N_LEAST <= log_n <= SCRYPT_LOG_N_MOST:
-        raise errors.UsageError(f"scrypt with 2^{log_n} blocks; {SCRYPT_LOG_N_LEAST} to {SCRYPT_LOG_N_MOST} are valid")
+    if not SCRYPT_LOG_N_LEAST <= log_n <= MAX_SCRYPT_LOG_N:
+        raise errors.UsageError(f"scrypt with 2^{log_n} blocks; {SCRYPT_LOG_N_LEAST} to {MAX_SCRYPT_LOG_N} are valid")
     if not passphrase:
         raise errors.UsageError("an empty passphrase protects nothing")
     from Crypto.Protocol.KDF import scrypt

@@ -59,7 +59,7 @@ HEADERS = {"X-Content-Type-Options": "nosniff", "Referrer-Policy": "no-referrer"
 class Router:
     """The WSGI application of the HTTP gateway."""
 
-    admission: Authenticator
+    authenticator: Authenticator
     """Set by `obey` before the first request, and replaced when the configuration changes."""
 
     def __init__(self, node: NodeClient) -> None:
@@ -68,13 +68,13 @@ class Router:
 
     def obey(self, orders: dict[str, Any]) -> None:
         """Apply the configuration sent by the node."""
-        self.admission = Authenticator(self._node, orders["anonymous"], orders["names"])
+        self.authenticator = Authenticator(self._node, orders["anonymous"], orders["names"])
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, from the response cache if possible."""
         request = Request(environ)
         began = time.monotonic()
-        visit = RequestContext(request, self._node, self.admission, GuardedNode)
+        visit = RequestContext(request, self._node, self.authenticator, GuardedNode)
         if (known := self._repeats.find(visit)) is not None:
             environ[metrics.ROOM] = known.room
             start_response(known.status, known.headers)

@@ -29,23 +29,23 @@ log = logging.getLogger(__name__)
 
 S = TypeVar("S", bound=socket.socket)
 
-STRANGERS = 256
+MAX_UNAUTHENTICATED = 256
 """The limit on unauthenticated connections."""
-STRANGERS_PER_HOST = 64
+MAX_UNAUTHENTICATED_PER_HOST = 64
 """The limit on unauthenticated connections per address. This many peers behind one NAT can connect at once."""
 HANDSHAKES_PER_S = 20.0
 """New connections per second from one address. Any more are closed at once. A handshake costs about 3 ms of CPU."""
-HANDSHAKES_AT_ONCE = 250
+HANDSHAKE_BURST = 250
 """The burst of new connections allowed from one address. A node opens 7 to each peer, so 35 nodes behind one address
 can start together.
 """
 CONNECTIONS_PER_MEMBER = 36
 """The limit per member, or for all clients at one address. A healthy member uses 7, and a distant one up to 15."""
-SEATS_A_MEMBER = 15
+SLOTS_PER_MEMBER = 15
 """Slots per known member, in total and at its address, where that exceeds the configured limit. Each member also raises
 its address's connection burst by this much.
 """
-SEATS_FOR_PROBES = 3
+SLOTS_FOR_PROBES = 3
 """A known member gets this many connections even when no slot is free."""
 SHARE_OF_ADDRESS = 2
 """One address may use at most 1/SHARE_OF_ADDRESS of `[node] max_connections`."""
@@ -55,7 +55,7 @@ MESSAGES_PER_S = 512 * 1024
 """Message bytes per second that are processed for one member, which costs a few percent of a core. Faster messages wait
 in their connection. Blocks do not count, since a byte of JSON costs about a hundred times as much.
 """
-MESSAGES_AT_ONCE = 2 * 1024 * 1024
+MESSAGE_BURST_BYTES = 2 * 1024 * 1024
 """The burst allowance for messages, in bytes."""
 REQUEST_BYTES = 4096
 """The fixed cost of a request in bytes, in addition to its body."""
@@ -104,11 +104,11 @@ class _Host:
 class ConnectionLimiter:
     """Enforces the connection limits. Safe for threads and greenlets, since its lock is never held across a wait."""
 
-    def __init__(self, max_seats: int, clock: Callable[[], float] = time.monotonic) -> None:
-        self._max_seats = max_seats
+    def __init__(self, max_slots: int, clock: Callable[[], float] = time.monotonic) -> None:
+        self._max_slots = max_slots
         self._clock = clock
         self._guard = threading.Lock()
-        self._strangers: dict[UnauthenticatedClient, None] = {}  # oldest first
+        self._unauthenticated: dict[UnauthenticatedClient, None] = {}  # oldest first
         self._hosts: collections.OrderedDict[str, _Host] = collections.OrderedDict()
         self._seats: collections.Counter[str] = collections.Counter()
         self._paces: collections.OrderedDict[str, RateLimit] = collections.OrderedDict()
@@ -133,9 +133,9 @@ class ConnectionLimiter:
             is_too_fast = not self._may_begin(stranger.host)
             late = None if is_too_fast else self._too_many(stranger.host)
             if late is not None:
-                del self._strangers[late]
+                del self._unauthenticated[late]
             if not is_too_fast:
-                self._strangers[stranger] = None
+                self._unauthenticated[stranger] = None
         if late is not None:
             late.end()
             self.refuse("crowd", late.host, "evicted as the oldest unauthenticated connection")
@@ -148,7 +148,7 @@ class ConnectionLimiter:
         known, now, friends = self._host(host), self._clock(), self._members_at[host]
         known.begun = max(0.0, known.begun - (now - known.seen_at) * (HANDSHAKES_PER_S + friends))
         known.seen_at = now
-        if known.begun + 1 > HANDSHAKES_AT_ONCE + SEATS_A_MEMBER * friends:
+        if known.begun + 1 > HANDSHAKE_BURST + SLOTS_PER_MEMBER * friends:
             return False
         known.begun += 1
         return True
@@ -164,15 +164,19 @@ class ConnectionLimiter:
 
     def _too_many(self, host: str) -> UnauthenticatedClient | None:
         """Return the connection to evict for a new one from this address, if any."""
-        of_host = [stranger for stranger in self._strangers if stranger.host == host]
-        if len(of_host) >= STRANGERS_PER_HOST + self._members_at[host]:
+        of_host = [stranger for stranger in self._unauthenticated if stranger.host == host]
+        if len(of_host) >= MAX_UNAUTHENTICATED_PER_HOST + self._members_at[host]:
             return of_host[0]
-        return next(iter(self._strangers)) if len(self._strangers) >= STRANGERS + len(self._members) else None
+        return (
+            next(iter(self._unauthenticated))
+            if len(self._unauthenticated) >= MAX_UNAUTHENTICATED + len(self._members)
+            else None
+        )
 
     def forget(self, stranger: UnauthenticatedClient) -> None:
         """Stop tracking a connection that has been authenticated or rejected."""
         with self._guard:
-            self._strangers.pop(stranger, None)
+            self._unauthenticated.pop(stranger, None)
 
     # --- slots ---------------------------------------------------------------------------------------
 
@@ -181,14 +185,14 @@ class ConnectionLimiter:
         """Hold a slot while an authenticated connection is served. Raises Busy if none is free."""
         host = party.address.rpartition(":")[0]
         with self._guard:
-            seats = max(self._max_seats, SEATS_A_MEMBER * len(self._members))
+            seats = max(self._max_slots, SLOTS_PER_MEMBER * len(self._members))
             friends = self._members_at[host_of(host.strip("[]"))]
             rooms = [
                 _Room("full", "this node", seats),
-                _Room("address", host, max(1, seats // SHARE_OF_ADDRESS, SEATS_A_MEMBER * friends)),
+                _Room("address", host, max(1, seats // SHARE_OF_ADDRESS, SLOTS_PER_MEMBER * friends)),
                 *(_Room("member", whose, CONNECTIONS_PER_MEMBER) for whose in _names(party, host)),
             ]
-            is_probe = party.id in self._members and self._seats[who(party)] < SEATS_FOR_PROBES
+            is_probe = party.id in self._members and self._seats[who(party)] < SLOTS_FOR_PROBES
             full = next((room for room in rooms if self._seats[room.whose] >= room.most and not is_probe), None)
             if full is None:
                 self._seats.update(room.whose for room in rooms)
@@ -211,7 +215,7 @@ class ConnectionLimiter:
         with self._guard:
             pace = self._paces.get(whose)
             if pace is None:
-                pace = self._paces[whose] = RateLimit(MESSAGES_PER_S, MESSAGES_AT_ONCE)
+                pace = self._paces[whose] = RateLimit(MESSAGES_PER_S, MESSAGE_BURST_BYTES)
                 if len(self._paces) > HOSTS:
                     self._paces.popitem(last=False)
             self._paces.move_to_end(whose)

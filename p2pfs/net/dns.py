@@ -17,7 +17,7 @@ import time
 import weakref
 from typing import Any, ClassVar, NamedTuple
 
-MOST = 256
+MAX_LOOKUPS = 256
 """The limit on concurrent lookups."""
 
 
@@ -88,8 +88,8 @@ class _LookUp:
         with cls._guard:
             found = cls._running.get(host)
             if found is None:
-                if len(cls._running) >= MOST:
-                    raise OSError(f"{MOST} other DNS lookups are still pending")
+                if len(cls._running) >= MAX_LOOKUPS:
+                    raise OSError(f"{MAX_LOOKUPS} other DNS lookups are still pending")
                 found = cls(host)
                 found._start()
                 cls._running[host] = found

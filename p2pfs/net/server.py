@@ -181,12 +181,12 @@ class Server:
                 None, "local", f"the control socket, user {uid}", rights.ROLES[role] | Right.LOCAL,
                 "" if is_own else role,
             )
-            stream = Stream(sock, "a client at the control socket", self._patience(party), takes_descriptors=True)
+            stream = Stream(sock, "a client at the control socket", self._timeouts(party), takes_descriptors=True)
             self._serve(stream, party)
         finally:
             self._control_slots.release()
 
-    def _patience(self, party: Party) -> Limits:
+    def _timeouts(self, party: Party) -> Limits:
         """Return the party's timeouts. A user's reader may pause (`cat | less`); a member that does is unhealthy."""
         return self._limits if party.kind == "member" else self._limits._replace(taking_s=self._limits.idle_s)
 
@@ -196,7 +196,7 @@ class Server:
                 secure, party = self._authenticate(context, stranger, address)
             finally:
                 self._limiter.forget(stranger)
-            stream = Stream(secure, f"{party.kind} {party.id} at {party.address}", self._patience(party))
+            stream = Stream(secure, f"{party.kind} {party.id} at {party.address}", self._timeouts(party))
             try:
                 self._check_welcome(party, address[0])
                 with self._limiter.seat(party):
@@ -256,7 +256,7 @@ class Server:
         stream, secure = connection.parts
         assert secure is not None, "members must use TLS"
         party = tls.party_of(secure)
-        stream.limits = self._patience(party)
+        stream.limits = self._timeouts(party)
         self._serve(stream, party)
 
     # --- shutdown ------------------------------------------------------------------------------------

@@ -187,26 +187,42 @@ class Node:
         config = self.config
         own = BufferPool("own", config.node.buffers // 2)
         paced = BufferPool("paced", config.node.buffers // 4)
-        pinning = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
-        anti_entropy = AntiEntropy(pinning, cluster, self._data_dir, config.repair.sync_interval)
+        replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock)
+        anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
         ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after)
         contents = GcRoots(
-            pinning, ledger.keeping, ledger.check_collectable, self._copies, ledger.checks.check_complete
+            replicated_catalog, ledger.raft_node, ledger.check_collectable, self._copies, ledger.checks.check_complete
         )
         fetcher = Fetcher(local, cluster, own, self._copies)
         replicator = Replicator(local, cluster, self._data_dir / TEMP)
         return Services(
-            config=config, caller=caller, identity=self.identity, started=started, local=local, own_buffers=own,
-            serve_buffers=BufferPool("serve", config.node.buffers // 4), paced_buffers=paced, cluster=cluster,
+            config=config,
+            caller=caller,
+            identity=self.identity,
+            started=started,
+            local=local,
+            own_buffers=own,
+            serve_buffers=BufferPool("serve", config.node.buffers // 4),
+            paced_buffers=paced,
+            cluster=cluster,
             gossip=Gossip(cluster, config.cluster.seeds, self._changed, self._clash, self._on_revoke),
-            clock=clock, pinning=pinning, anti_entropy=anti_entropy, ledger=ledger, keeping=ledger.keeping,
-            raft_cluster=ledger.raft_cluster, proposer=ledger.proposer, fetcher=fetcher, replicator=replicator,
+            clock=clock,
+            replicated_catalog=replicated_catalog,
+            anti_entropy=anti_entropy,
+            ledger=ledger,
+            raft_node=ledger.raft_node,
+            raft_cluster=ledger.raft_cluster,
+            proposer=ledger.proposer,
+            fetcher=fetcher,
+            replicator=replicator,
             reader=Reader(local, fetcher, own, paced),
             small=SmallReader(local, cluster, fetcher, own, self._copies),
             audit=Audit(local, cluster, fetcher, replicator, anti_entropy, contents, lambda: self.config),
-            scrub=Scrub(local, self._data_dir, lambda: self.config, (pinning.check, ledger.scrub)),
-            traffic=TrafficLog(), invitations=self._invitations,
-            doors=GatewayProcesses(config), s3_door=GatewayProcesses(config, "s3"),
+            scrub=Scrub(local, self._data_dir, lambda: self.config, (replicated_catalog.check, ledger.scrub)),
+            traffic=TrafficLog(),
+            invitations=self._invitations,
+            doors=GatewayProcesses(config),
+            s3_gateway=GatewayProcesses(config, "s3"),
         )
 
     def _copies(self) -> int:
@@ -217,22 +233,22 @@ class Node:
         self._server.start(table.bind(services))
         services.gossip.start()
         cluster = services.cluster
-        self._lending = ReverseDialer(
+        self._reverse_dialer = ReverseDialer(
             lambda: cluster.borrowers, lambda member: cluster.peers.get(member).dial(), self._server.serve_dialled
         )
-        self._lending.start()
+        self._reverse_dialer.start()
         services.clock.start()
-        services.pinning.start()
+        services.replicated_catalog.start()
         services.anti_entropy.start()
         services.ledger.start()
         LifecycleWorker(
-            services.keeping, services.proposer, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
+            services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, services.clock.confirmed_ms
         ).start()
         services.audit.start()
         services.scrub.start()
         services.traffic.start()
         services.doors.start()
-        services.s3_door.start()
+        services.s3_gateway.start()
         self._watch = DiskMonitor(
             services.local, services.cluster.membership, lambda: self.config, lambda error: self._fail("disk", error)
         )
@@ -340,13 +356,13 @@ class Node:
         self.services.cluster.out_after_s = config.repair.out_after
         self.services.gossip.renew_seeds(config.cluster.seeds)
         self.services.cluster.changed()
-        self.services.pinning.catalog.max_records = config.storage.max_pins
+        self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
         self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
         self.services.audit.room_made()
         if config.cluster.replicas != replicas:
             self.services.audit.replicas_changed()
         self.services.doors.renew(config)
-        self.services.s3_door.renew(config)
+        self.services.s3_gateway.renew(config)
 
     def wait(self) -> None:
         """Block until the node has stopped. Raises the error of an essential component that failed."""
@@ -362,7 +378,7 @@ class Node:
         The gateways drain first, because one HTTP download makes many requests to this node.
         """
         end = time.monotonic() + grace_s
-        doors = (self.services.doors, self.services.s3_door)
+        doors = (self.services.doors, self.services.s3_gateway)
         for door in doors:
             door.drain()
         while any(door.is_at_work() for door in doors) and time.monotonic() < end:
@@ -381,11 +397,11 @@ class Node:
         """
         services = self.services
         steps: list[Callable[[], object]] = [
-            self._monitor.stop, services.doors.stop, services.s3_door.stop, self._server.close,
+            self._monitor.stop, services.doors.stop, services.s3_gateway.stop, self._server.close,
             services.local.store.stop_counting, self._connections.close, self._leave,
             services.audit.stop, services.scrub.stop, services.traffic.stop, self._watch.stop,
-            self._lending.stop, services.gossip.stop, self._save_members,
-            services.anti_entropy.stop, services.ledger.stop, services.pinning.stop, services.clock.stop,
+            self._reverse_dialer.stop, services.gossip.stop, self._save_members,
+            services.anti_entropy.stop, services.ledger.stop, services.replicated_catalog.stop, services.clock.stop,
             services.reader.close, services.small.close, services.fetcher.close, services.cluster.peers.close,
             self._group.close,
             lambda: services.local.run(services.local.store.close), services.local.close, self._lock.close,

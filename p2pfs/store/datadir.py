@@ -20,7 +20,7 @@ LOCK_FILE = "lock"
 TEMP_ENDING = ".temp"
 """The suffix of a small file that is being written next to the file it will replace."""
 
-_NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
+_NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
 _TOO_MANY = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 _FULL_SYNC = {
@@ -33,7 +33,7 @@ _FULL_SYNC = {
 def disk_error(what: str, error: OSError) -> errors.P2pfsError:
     """Convert an OSError to a p2pfs error. `what` describes the failed operation ("cannot write /a/b")."""
     text = f"{what}: {error.strerror or error}"
-    if error.errno in _NO_ROOM:
+    if error.errno in _NO_SPACE_ERRNOS:
         return errors.NoSpace(f"{text}; free some space, or check the disk and the kernel's log")
     if error.errno in _TOO_MANY:
         return errors.Busy(f"{text}; {LIMIT_ADVICE}")

@@ -83,7 +83,7 @@ def test_the_last_of_two_goes_on_when_the_other_is_struck(tmp_path: Path) -> Non
             lambda: "buckets can be neither" in str(cluster[0].json("status", check=False)[0]["reasons"]), 30,
             "status says what does not work",
         )
-        assert cluster[0].metric("p2pfs_keepers_lack") == 1
+        assert cluster[0].metric("p2pfs_raft_unavailable") == cluster[0].metric("p2pfs_keepers_lack") == 1
         cluster[0].cli("forget", "node-b")
         assert isinstance(change(door(cluster, 0), Change(((key(2), "{}"),))), int)
         assert len(rows(door(cluster, 0))) == 3

@@ -19,11 +19,11 @@ from p2pfs.core.protocol import block_batch, wire
 from p2pfs.core.swim.member import MAX_NEWS, MAX_ROWS, Member, news_to_wire
 from p2pfs.net import tls
 from p2pfs.net.stream import Limits
-from p2pfs.node.handlers.peer_requests import HAVE_MOST
+from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.handlers.store import MAX_REPLICAS
 from p2pfs.node.handlers.store_records import MAX_DEPTH
 
-CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(HAVE_MOST + 1)]
+CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(MAX_HAVE_CIDS + 1)]
 ME = Member("", "evil", ("127.0.0.1:9",), incarnation=1)
 
 
@@ -59,9 +59,12 @@ MEMBER: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "a message": (b"PIN %d\r\n" % (wire.MAX_MESSAGE + 1), errors.TooBig),
     "CIDs of HAVE": (message("HAVE check", block_batch.pack_cids(CIDS)), errors.TooBig),
     "lines of DISCARD": (message("DISCARD", b"\n".join(b"%s 1" % str(cid).encode() for cid in CIDS)), errors.TooBig),
-    "blocks of PUTS": (message("PUTS", blocks(block_batch.MOST + 1)), errors.TooBig),
+    "blocks of PUTS": (message("PUTS", blocks(block_batch.MAX_BLOCKS_PER_BATCH + 1)), errors.TooBig),
     "a block of PUTS": (message("PUTS", block_batch.pack([(CIDS[0], bytes(wire.MAX_SMALL + 1))])), errors.TooBig),
-    "CIDs of GETS": (message("GETS", block_batch.pack_cids(CIDS[: block_batch.MOST + 1])), errors.TooBig),
+    "CIDs of GETS": (
+        message("GETS", block_batch.pack_cids(CIDS[: block_batch.MAX_BLOCKS_PER_BATCH + 1])),
+        errors.TooBig,
+    ),
     "a bucket": (message("BUCKET 256", b""), errors.ProtocolError),
     "digests of a bucket": (b"BUCKET 0 %d\r\n" % (wire.MAX_BLOCK + 1), errors.TooBig),
     "half a digest": (message("BUCKET 0", b"x" * 17), errors.ProtocolError),
@@ -81,7 +84,10 @@ LOCAL: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "a small file": (message("STORE", b"{}") + b"SMALL - %d\r\n" % (wire.MAX_SMALL + 1), errors.TooBig),
     "a part": (message("STORE", b"{}") + b"FILE -\r\nPART %d\r\n" % (wire.MAX_PART + 1), errors.TooBig),
     "a frame of a CAR": (message("IMPORT", b"{}") + b"PART 4\r\n\xff\xff\xff\x7fEND\r\n", errors.Malformed),
-    "CIDs of READS": (message("READS", block_batch.pack_cids(CIDS[: block_batch.MOST + 1])), errors.TooBig),
+    "CIDs of READS": (
+        message("READS", block_batch.pack_cids(CIDS[: block_batch.MAX_BLOCKS_PER_BATCH + 1])),
+        errors.TooBig,
+    ),
     "a REF": (b"STAT %s\r\n" % (b"x" * wire.MAX_LINE), errors.TooLong),
 }
 

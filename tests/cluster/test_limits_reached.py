@@ -31,7 +31,7 @@ from p2pfs.net.connection import split_address
 from p2pfs.net.server import CONTROL_SLOTS
 from p2pfs.net.stream import Limits
 from p2pfs.node.handlers import store, store_records
-from p2pfs.node.handlers.peer_requests import HAVE_MOST
+from p2pfs.node.handlers.peer_requests import MAX_HAVE_CIDS
 from p2pfs.node.members import invitations
 from p2pfs.tree import MAX_TREE_DEPTH
 from tests.cluster import buckets
@@ -89,8 +89,8 @@ def are_open(socks: Sequence[socket.socket], seconds: float = 0.0) -> bool:
 def test_strangers_and_a_late_handshake(node: Node, tmp_path: Path) -> None:
     target = identity(node, tmp_path / "member")
     with contextlib.ExitStack() as stack:
-        socks = [stack.enter_context(plain(node, 2 + number // connection_limits.STRANGERS_PER_HOST))
-                 for number in range(connection_limits.STRANGERS)]
+        socks = [stack.enter_context(plain(node, 2 + number // connection_limits.MAX_UNAUTHENTICATED_PER_HOST))
+                 for number in range(connection_limits.MAX_UNAUTHENTICATED)]
         assert are_open(socks, 0.7 * Limits().handshake_s)
         hello(socks[0], target).close()
 
@@ -104,8 +104,8 @@ def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) ->
     share = SEATS // connection_limits.SHARE_OF_ADDRESS
     with contextlib.ExitStack() as stack:
         socks: list[socket.socket] = []
-        for number in range(SEATS - connection_limits.SEATS_A_MEMBER):  # less those kept for the one known member
-            if number % share >= connection_limits.HANDSHAKES_AT_ONCE:
+        for number in range(SEATS - connection_limits.SLOTS_PER_MEMBER):  # less those kept for the one known member
+            if number % share >= connection_limits.HANDSHAKE_BURST:
                 assert are_open(socks, 1 / connection_limits.HANDSHAKES_PER_S)
             target = targets[number // connection_limits.CONNECTIONS_PER_MEMBER]
             socks.append(stack.enter_context(hello(plain(node, 2 + number // share), target)))
@@ -128,17 +128,17 @@ def test_connections_to_the_control_socket(node: Node) -> None:
 # --- requests, members, catalog and ledger -------------------------------------------------------------
 
 def test_batches(node: Node, tmp_path: Path) -> None:
-    blocks = [dags.raw(b"%d" % number) for number in range(max(HAVE_MOST, block_batch.MAX_TOKENS))]
-    cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: block_batch.MOST]]
+    blocks = [dags.raw(b"%d" % number) for number in range(max(MAX_HAVE_CIDS, block_batch.MAX_TOKENS))]
+    cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: block_batch.MAX_BLOCKS_PER_BATCH]]
     with contextlib.closing(identity(node, tmp_path / "member").connect()) as connection:
         connection.request("PUTS", body=block_batch.pack(batch))
-        assert connection.request("GETS", body=block_batch.pack_cids(cids[: block_batch.MOST])) == block_batch.pack(
-            batch
-        )
-        assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:HAVE_MOST]))
+        assert connection.request(
+            "GETS", body=block_batch.pack_cids(cids[: block_batch.MAX_BLOCKS_PER_BATCH])
+        ) == block_batch.pack(batch)
+        assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:MAX_HAVE_CIDS]))
         connection.request("DISCARD", body=block_batch.pack_tokens((cid, 1) for cid in cids[-block_batch.MAX_TOKENS :]))
     with buckets.Gateway(str(node.control)) as gateway:
-        assert gateway.small(cids[: block_batch.MOST]) == dict(batch)
+        assert gateway.small(cids[: block_batch.MAX_BLOCKS_PER_BATCH]) == dict(batch)
 
 
 def test_the_row_of_a_member_and_the_copies_of_its_pin(node: Node, client: Client, tmp_path: Path) -> None:

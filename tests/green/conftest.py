@@ -13,4 +13,4 @@ from p2pfs.store.meta import catalog_schema
 @pytest.fixture(autouse=True)
 def no_room_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of the file and its log."""
-    monkeypatch.setattr(catalog_schema, "keep_room", lambda db, path: None)
+    monkeypatch.setattr(catalog_schema, "reserve_space", lambda db, path: None)

@@ -62,8 +62,8 @@ def test_after_replicas_were_raised_status_counts_the_pins_that_want_fewer(tmp_p
     node.start()
     try:
         audit, root = node.services.audit, CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
-        pinning = node.services.pinning
-        pinning.publish([Pin(root, "", 1, None, 2, 1, 1, pinning.stamp(), node.identity.id)])
+        replicated_catalog = node.services.replicated_catalog
+        replicated_catalog.publish([Pin(root, "", 1, None, 2, 1, 1, replicated_catalog.stamp(), node.identity.id)])
         for replicas, pins in ((2, 0), (3, 1), (2, 0)):
             node.reload(configured(replicas))
             with green.deadline(20.0, f"{pins} pins want fewer copies than {replicas}"):

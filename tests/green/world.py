@@ -166,9 +166,9 @@ class NoLedger:
         return LedgerUsage(0, 0)
 
 
-def contents_of(pinning: Any) -> GcRoots:
+def contents_of(replicated_catalog: Any) -> GcRoots:
     """What these pins keep, and nothing else."""
-    return GcRoots(pinning, cast(Any, NoLedger()), lambda: None, lambda: 1)
+    return GcRoots(replicated_catalog, cast(Any, NoLedger()), lambda: None, lambda: 1)
 
 
 def clock_of(now_ms: Callable[[], int]) -> Any:

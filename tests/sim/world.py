@@ -107,7 +107,7 @@ class Node:
     def _meet(self) -> None:
         membership = self.membership
         for _ in range(MEETINGS):
-            target = membership.next_stranger(self.world.now)
+            target = membership.next_unauthenticated(self.world.now)
             if target:
                 self._ping(self.world.nodes[target.id], membership.probe_timeout_s, self._finish_probe,
                            membership.busy_timeout_s)

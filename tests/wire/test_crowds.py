@@ -60,7 +60,7 @@ def ask(node: Running, who: Material) -> Connection:
 def test_silent_strangers_go_when_others_come(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(connection_limits, "STRANGERS_PER_HOST", 3)
+    monkeypatch.setattr(connection_limits, "MAX_UNAUTHENTICATED_PER_HOST", 3)
     before = refused("crowd")
     friend = material(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
@@ -68,7 +68,7 @@ def test_silent_strangers_go_when_others_come(
         assert [read_all(sock) for sock in silent[:7]] == [b""] * 7  # their 10 s are not over by far
         stack.enter_context(contextlib.closing(ask(node, friend)))
         assert refused("crowd") - before == 8
-        assert len(node.server._limiter._strangers) == 2
+        assert len(node.server._limiter._unauthenticated) == 2
 
 
 def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> None:
@@ -88,7 +88,7 @@ def test_a_stranger_whose_end_comes_while_tls_takes_its_socket_is_ended() -> Non
 def test_a_flood_of_connections_is_closed_and_friends_that_are_in_are_served(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 5)
+    monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 5)
     monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 0.0)
     before, handles = refused("rate"), len(os.listdir("/proc/self/fd"))
     with contextlib.closing(ask(node, material(tmp_path / "friend"))) as friend:
@@ -99,7 +99,7 @@ def test_a_flood_of_connections_is_closed_and_friends_that_are_in_are_served(
         assert friend.request("STATUS") == b"member"
         assert refused("rate") - before == 196
     node.join()
-    assert not node.server._limiter._strangers
+    assert not node.server._limiter._unauthenticated
     assert len(os.listdir("/proc/self/fd")) <= handles
 
 
@@ -133,7 +133,7 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
         return context
 
     monkeypatch.setattr(tls, "client_context_from_dir", with_option)
-    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 2)
+    monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 2)
     monkeypatch.setattr(connection_limits, "HANDSHAKES_PER_S", 2.0)  # slower than any machine
     before, client = refused("rate"), material(tmp_path / "client", role="read")
     folder = str(Path(client.key).parent)
@@ -141,7 +141,7 @@ def test_a_client_of_a_crowd_waits_for_its_turn(
         with contextlib.closing(Pool(node.address, folder)) as pool, pool.connection(Deadline(None)) as one:
             assert one.request("STATUS") == b"client"
     assert refused("rate") > before
-    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 0)
+    monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 0)
     with contextlib.closing(Pool(node.address, folder)) as pool:
         with pytest.raises(errors.DeadlinePassed), pool.connection(Deadline(0.3)):
             pass
@@ -166,7 +166,7 @@ def test_one_member_has_so_many_connections_and_another_gets_in(
 
 
 def test_one_address_has_a_half_at_most(node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    node.server._limiter._max_seats = 6
+    node.server._limiter._max_slots = 6
     with contextlib.ExitStack() as stack:
         for number in range(3):
             stack.enter_context(contextlib.closing(ask(node, material(tmp_path / f"m{number}"))))
@@ -179,7 +179,7 @@ def test_one_address_has_a_half_at_most(node: Running, monkeypatch: pytest.Monke
 def test_a_flood_makes_a_line_of_the_log_now_and_then(
     node: Running, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr(connection_limits, "HANDSHAKES_AT_ONCE", 0)
+    monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 0)
     for _ in range(50):
         with node.raw() as sock:
             assert read_all(sock) == b""
@@ -191,7 +191,7 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
-    monkeypatch.setattr(connection_limits, "MESSAGES_AT_ONCE", 100_000)
+    monkeypatch.setattr(connection_limits, "MESSAGE_BURST_BYTES", 100_000)
     monkeypatch.setattr(node.server._limiter, "_clock", Clock())  # it stands still: room comes back with time
 
     def answer(session: Session, line: Line) -> None:
@@ -279,7 +279,7 @@ def sock() -> Iterator[socket.socket]:
 def test_who_waits_may_begin_again(sock: socket.socket) -> None:
     clock = Clock()
     limiter = ConnectionLimiter(100, clock)
-    admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(connection_limits.HANDSHAKES_AT_ONCE + 10)]
+    admitted = [limiter.admit(sock, "10.0.0.1") for _ in range(connection_limits.HANDSHAKE_BURST + 10)]
     assert admitted.count(None) == 10
     assert limiter.admit(sock, "10.0.0.2") is not None
     clock.now += 1.0
@@ -289,10 +289,10 @@ def test_who_waits_may_begin_again(sock: socket.socket) -> None:
 
 def test_strangers_from_everywhere_push_out_the_oldest(sock: socket.socket) -> None:
     limiter = ConnectionLimiter(100, Clock())
-    for number in range(connection_limits.STRANGERS + 50):
+    for number in range(connection_limits.MAX_UNAUTHENTICATED + 50):
         assert limiter.admit(sock, f"10.0.{number // 250}.{number % 250}") is not None
-    assert len(limiter._strangers) == connection_limits.STRANGERS
-    assert next(iter(limiter._strangers)).host == "10.0.0.50"
+    assert len(limiter._unauthenticated) == connection_limits.MAX_UNAUTHENTICATED
+    assert next(iter(limiter._unauthenticated)).host == "10.0.0.50"
 
 
 def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None:
@@ -302,7 +302,7 @@ def test_what_is_remembered_of_addresses_is_bounded(sock: socket.socket) -> None
         assert stranger is not None
         limiter.forget(stranger)
     assert len(limiter._hosts) == connection_limits.HOSTS
-    assert not limiter._strangers
+    assert not limiter._unauthenticated
 
 
 def test_seats_are_given_back(sock: socket.socket) -> None:
@@ -332,7 +332,7 @@ def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socke
         with contextlib.suppress(errors.Busy):
             for number in range(1000):
                 stack.enter_context(seat(f"x{number}", f"10.0.1.{number % 250}"))
-        for _ in range(connection_limits.SEATS_FOR_PROBES):
+        for _ in range(connection_limits.SLOTS_FOR_PROBES):
             stack.enter_context(seat(next(iter(members))))
         with pytest.raises(errors.Busy):
             stack.enter_context(seat(next(iter(members))))

@@ -317,7 +317,7 @@ def test_no_descriptor_over_tcp(
             connection.request("STATUS")
 
 
-STRANGERS: dict[str, tuple[dict[str, object], str]] = {
+MAX_UNAUTHENTICATED: dict[str, tuple[dict[str, object], str]] = {
     "another secret": ({"secret": "two", "accepts": ("one",)}, "does not accept our certificate"),
     "another secret, foreign to each other": ({"secret": "two"}, "a certificate that we do not accept"),
     "expired": ({"age_days": 40}, "does not accept our certificate .*expired"),
@@ -325,9 +325,9 @@ STRANGERS: dict[str, tuple[dict[str, object], str]] = {
 }
 
 
-@pytest.mark.parametrize("stranger", STRANGERS)
+@pytest.mark.parametrize("stranger", MAX_UNAUTHENTICATED)
 def test_a_stranger_gets_nothing_but_the_reason(node: Running, tmp_path: Path, stranger: str) -> None:
-    how, reason = STRANGERS[stranger]
+    how, reason = MAX_UNAUTHENTICATED[stranger]
     context = tls.client_context(*material(tmp_path / "stranger", **how).files)  # type: ignore[arg-type]
 
     def ask() -> bytes:

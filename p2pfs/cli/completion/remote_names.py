@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 ASK_S = 0.5
 """Timeout for the node's response."""
-MOST = 1001
+MAX_CANDIDATES = 1001
 """Maximum number of candidates; nobody reads more."""
 BUCKETS = "s3://"
 OF_OPERATORS = ("NODE", "ACCESS_KEY")
@@ -40,7 +40,9 @@ def _some(ask: Callable[[], Iterable[str]], start: str) -> list[str]:
     """Return the distinct matching names that arrived before any error or timeout."""
     found: dict[str, None] = {}
     with contextlib.suppress(errors.P2pfsError, OSError):
-        for name in itertools.islice((name for name in ask() if name.startswith(start) and _can_be_typed(name)), MOST):
+        for name in itertools.islice(
+            (name for name in ask() if name.startswith(start) and _can_be_typed(name)), MAX_CANDIDATES
+        ):
             found[name] = None
     return list(found)
 

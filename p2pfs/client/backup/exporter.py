@@ -27,7 +27,7 @@ from p2pfs.core.protocol import block_batch, wire
 THREADS = 4
 MAX_PENDING = 16
 """Maximum number of block requests that are queued or running."""
-SMALL_AT_ONCE = 64
+SMALL_BATCH_SIZE = 64
 UNREADABLE = (errors.NotFound, errors.Corrupt, errors.Malformed)
 
 
@@ -145,7 +145,7 @@ class _Copier:
                         yield [visit.cid]
                         continue
                     small.append(visit.cid)
-                    if len(small) == SMALL_AT_ONCE:
+                    if len(small) == SMALL_BATCH_SIZE:
                         yield small
                         small = []
             except UNREADABLE:

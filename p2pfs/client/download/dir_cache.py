@@ -55,7 +55,7 @@ class DirectoryCache:
         """Return a branch block."""
         name = cid.multihash
         block = self._seen.get(name) or self._find(cid)
-        if name not in self._seen and self._has_room(len(block)):
+        if name not in self._seen and self._has_space(len(block)):
             self._seen[name] = block
         return block
 
@@ -75,7 +75,7 @@ class DirectoryCache:
 
         entries = list(read(load))
         made = _pack(entries), b"".join(_row(name, b"", block) for name, block in blocks.items())
-        if self._has_room(len(made[0]) + len(made[1])):
+        if self._has_space(len(made[0]) + len(made[1])):
             self._seen_shards[name] = made
         return entries
 
@@ -88,7 +88,7 @@ class DirectoryCache:
             block = self._blocks.get(cid.multihash)
         return block if block is not None and matches(cid.multihash, block) else self._load(cid, self._blocks)
 
-    def _has_room(self, more: int) -> bool:
+    def _has_space(self, more: int) -> bool:
         self._bytes += more
         return self._bytes <= MAX_BYTES
 

@@ -34,7 +34,7 @@ from p2pfs.core.ipld.dagpb import PBLink
 from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
 from p2pfs.core.protocol import block_batch, wire
 
-AT_ONCE = 4
+CONCURRENT_FETCHES = 4
 """Number of concurrent fetches, each over its own connection."""
 WAITING = 4
 """Maximum number of queued batches of open files."""
@@ -84,7 +84,7 @@ class FolderGet:
         with part_folder(part):
             # Check again, because another get may have held the lock until now.
             local_files.check_target(target, "directory", force=False)
-            local_files.check_room(part, target, self._about_bytes or 0)
+            local_files.check_space(part, target, self._about_bytes or 0)
             tree = os.path.join(part, TREE)
             self._known = HashCache(target)
             self._load = DirectoryCache(DirectoryBlocks(self._fetching, self._deadline), target)
@@ -103,7 +103,7 @@ class FolderGet:
 
     def run(self, make: Callable[[], None]) -> None:
         """Call `make`, and durably fetch all files that it queues. Raises the first error from any thread."""
-        threads = [threading.Thread(target=self._work, name=f"get-{i}", daemon=True) for i in range(AT_ONCE)]
+        threads = [threading.Thread(target=self._work, name=f"get-{i}", daemon=True) for i in range(CONCURRENT_FETCHES)]
         for thread in threads:
             thread.start()
         try:
@@ -244,7 +244,7 @@ class FolderGet:
         with contextlib.suppress(queue.Empty):
             while True:
                 close(self._jobs.get_nowait() or [])
-        for _ in range(AT_ONCE):
+        for _ in range(CONCURRENT_FETCHES):
             self._jobs.put_nowait(None)
         self._branch.cut()
 

@@ -97,7 +97,7 @@ def get_file(
     part = local_files.part_path(target, str(found.cid))
     with local_files.part_file(part, kept.mode is not None) as fd:
         # A sparse or repetitive file takes fewer stored bytes than its size.
-        local_files.check_room(part, target, min(found.size or 0, found.bytes))
+        local_files.check_space(part, target, min(found.size or 0, found.bytes))
         if calls.pool.is_local:
             fetch_into(calls, fd, found.cid, target, deadline, progress)
         else:

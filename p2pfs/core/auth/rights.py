@@ -43,7 +43,7 @@ ROLE = "p2pfs-"
 """The prefix of an organizational unit that names a role."""
 
 _WORDS: dict[Right, str] = {Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer"}
-_DOORS: dict[Right, str] = {
+_REQUIREMENTS: dict[Right, str] = {
     Right.MEMBER: "is for members of the cluster only",
     Right.LOCAL: "needs the control socket of a node on the same machine",
     Right.JOIN: "is for machines that were invited",
@@ -77,7 +77,7 @@ def refusal(needs: Right, has: Right) -> str | None:
     lacking = needs & ~has
     if not lacking:
         return None
-    for right, why in _DOORS.items():
+    for right, why in _REQUIREMENTS.items():
         if right in lacking:
             return why
     wanted = next(word for right, word in _WORDS.items() if right in lacking)

@@ -13,7 +13,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import wire
 
-MOST = 128
+MAX_BLOCKS_PER_BATCH = 128
 """Limit on the blocks in one body. With their headers they also must fit in `wire.MAX_MESSAGE`."""
 MAX_TOKENS = 4096
 """Limit on the lines of a DISCARD."""
@@ -25,8 +25,9 @@ _TEXT_CHARS = 300
 
 
 def weight(size: int) -> int:
-    """Return a block's cost against the `BYTES` budget. Its minimum keeps a batch within `MOST` blocks."""
-    return max(BYTES // MOST, size + HEAD_BYTES)
+    """Return a block's cost against the `BYTES` budget. Its minimum keeps a batch within `MAX_BLOCKS_PER_BATCH` blocks.
+    """
+    return max(BYTES // MAX_BLOCKS_PER_BATCH, size + HEAD_BYTES)
 
 
 def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
@@ -46,8 +47,8 @@ def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
         word, _, length = head.partition(b" ")
         if not line_end or not length.isdigit() or len(length) > wire.MAX_LENGTH_DIGITS:
             raise errors.ProtocolError(f"{head[:80]!r} is not CID and length")
-        if len(blocks) == MOST:
-            raise errors.TooBig(f"over {MOST} blocks in one body")
+        if len(blocks) == MAX_BLOCKS_PER_BATCH:
+            raise errors.TooBig(f"over {MAX_BLOCKS_PER_BATCH} blocks in one body")
         at += len(head) + 1
         end = at + int(length)
         if int(length) > wire.MAX_SMALL or end > len(body):

@@ -11,7 +11,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.core.protocol import wire
 
-MOST = 128
+MAX_ITEMS = 128
 """Limit on the items in one message."""
 Parcel = tuple[Any, bytes | memoryview | None]
 
@@ -26,8 +26,8 @@ def unpack(body: bytes) -> list[tuple[Any, memoryview | None]]:
     """Decode a body into items whose bytes are views into it. Raises ProtocolError or TooBig."""
     at = body.find(b"\n") + 1
     rows = wire.parse_json(body[:at], list)
-    if len(rows) > MOST:
-        raise errors.TooBig(f"{len(rows)} objects in one message, at most {MOST}")
+    if len(rows) > MAX_ITEMS:
+        raise errors.TooBig(f"{len(rows)} objects in one message, at most {MAX_ITEMS}")
     parcels: list[tuple[Any, memoryview | None]] = []
     view = memoryview(body)
     for row in rows:

@@ -191,12 +191,12 @@ def _time(value: Any) -> float:
 def _voters(value: Any) -> tuple[str, ...]:
     if type(value) is not list or not 1 <= len(value) <= MAX_VOTERS or len(set(value)) < len(value):
         raise ValueError("invalid voter list")
-    if not all(is_keeper(id) for id in value):
+    if not all(is_voter(id) for id in value):
         raise ValueError("invalid voter id")
     return tuple(value)
 
 
-def is_keeper(id: str) -> bool:
+def is_voter(id: str) -> bool:
     """Return whether `id` is a valid Raft id: "member id/ledger id"."""
     member, slash, ledger = id.partition("/")
     return bool(slash and ID.fullmatch(member) and ID.fullmatch(ledger))

@@ -22,7 +22,7 @@ class VoterCandidate(NamedTuple):
     """It is draining, and should not be a voter if another member can be."""
 
 
-def wanted_keepers(members: int) -> int:
+def wanted_voters(members: int) -> int:
     """Return the target number of voters for a cluster of this size."""
     return 5 if members >= 7 else min(members, 3)
 
@@ -40,7 +40,7 @@ def next_voters(
     staying = {id for id, one in known.items() if id not in is_out and not one.leaves}
     fresh = [one for id, one in sorted(known.items()) if id in staying - set(voters) and not one.away_s]
     # Two voters are no better than three with one down, which may still return.
-    size = max(wanted_keepers(len(staying)), min(3, len(known)))
+    size = max(wanted_voters(len(staying)), min(3, len(known)))
     kept = [id for id in voters if id in staying]
 
     # Remove dead voters first, since adding one before that would raise the quorum. A draining voter stays until it has

@@ -12,8 +12,8 @@ The driver owns the sockets and the clock. `now` is seconds on a monotonic clock
   `probe_timeout_s`, or `busy_timeout_s` once its host has accepted the probe, `merge` its rows and call `probe_ok`.
   Otherwise ask the members that `probe_failed` returns to ping it, and call `indirect_ok` if one succeeds, or else
   `indirect_failed`. A late response is still worth a `merge`.
-- Frequently ping `next_stranger()` in the same way, a few at a time. A member known only from gossip counts once it has
-  been reached.
+- Frequently ping `next_unauthenticated()` in the same way, a few at a time. A member known only from gossip counts once
+it has   been reached.
 - Answer a ping by merging its rows and then sending `me` and `updates(limit, sender's id)`.
 - Exchange `snapshot()` with the member that `next_sync()` occasionally returns. Both sides `merge`.
 """
@@ -179,7 +179,7 @@ class Membership:
             self._probing.add(target.id)
         return target
 
-    def next_stranger(self, now: float) -> Member | None:
+    def next_unauthenticated(self, now: float) -> Member | None:
         """Return an unconfirmed member to ping, or None. It counts as a member only once it has been reached."""
         self._advance(now)
         target = self._unconfirmed.next()
@@ -235,12 +235,12 @@ class Membership:
         `is_refused` means that its host refused the connection, which cannot be blamed on slowness.
         """
         self._advance(now)
-        is_stranger = self._unconfirmed.told(id) is not None
+        is_unauthenticated = self._unconfirmed.told(id) is not None
         self._unconfirmed.missed(now, id)
         if id not in self._probing:
             return []
         self._probing.discard(id)
-        if is_stranger:
+        if is_unauthenticated:
             return []
         if silent_helpers:
             self._health.worse()

@@ -188,7 +188,7 @@ class MemberTable:
         if entry is None:
             if row.state == "left" and row.dead_s >= self._timing.forget_after_s:
                 return None  # All other nodes are dropping it too.
-            if not self._has_room(row.state, is_proven):
+            if not self._has_space(row.state, is_proven):
                 self.refused += row.state != "left"  # A member that left is no loss.
                 return None
             entry = self._entries[row.id] = _Entry(row, now, is_proven)
@@ -201,7 +201,7 @@ class MemberTable:
         self._adopt(now, entry, row, source_id, old)
         return MemberChange(row, old, row.state)
 
-    def _has_room(self, state: str, is_proven: bool) -> bool:
+    def _has_space(self, state: str, is_proven: bool) -> bool:
         """Make room for one more row if possible.
 
         Members that are only reported dead fill at most half the table and are evicted for confirmed ones. Members that

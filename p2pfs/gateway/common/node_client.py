@@ -133,7 +133,9 @@ class NodeClient(Client):
         return stats.parse_traffic(self._ask("TRAFFIC", "cluster"))
 
     def small(self, cids: list[CID]) -> dict[CID, bytes]:
-        """Fetch up to `block_batch.MOST` verified raw blocks of at most 64 KiB each. The result may omit some."""
+        """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` verified raw blocks of at most 64 KiB each. The result may
+        omit some.
+        """
         body = self._calls.body(self._deadline(), "READS", block_batch.pack_cids(dict.fromkeys(cids)))
         return {cid: bytes(data) for cid, data in block_batch.unpack(memoryview(body))}
 

@@ -21,12 +21,12 @@ Guard = Callable[[NodeClient, Request, Callable[[], bool]], NodeClient]
 class RequestContext:
     """The state of one request. The path and the caller's rights are evaluated on first use."""
 
-    def __init__(self, request: Request, node: NodeClient, admission: Authenticator, guard: Guard) -> None:
+    def __init__(self, request: Request, node: NodeClient, authenticator: Authenticator, guard: Guard) -> None:
         self.request = request
         self.node = node
-        if admission.everybody:
-            self.node = guard(node, request, functools.partial(admission.is_anonymous, request))
-        self._admission = admission
+        if authenticator.everybody:
+            self.node = guard(node, request, functools.partial(authenticator.is_anonymous, request))
+        self._authenticator = authenticator
         self._guard = guard
 
     @functools.cached_property
@@ -41,7 +41,7 @@ class RequestContext:
     @functools.cached_property
     def rights(self) -> Right:
         """The caller's rights. Raises IdentityRefused or Forbidden."""
-        return self._admission.rights(self.request)
+        return self._authenticator.rights(self.request)
 
     @property
     def shared_node(self) -> NodeClient:
@@ -51,7 +51,7 @@ class RequestContext:
     @property
     def is_public(self) -> bool:
         """Whether anonymous reads are allowed, in which case shared caches may store the response."""
-        return Right.READ in self._admission.everybody
+        return Right.READ in self._authenticator.everybody
 
     def need(self, right: Right) -> None:
         """Require a right. Raises IdentityRefused if the caller has no rights at all, and Forbidden otherwise."""

@@ -41,7 +41,7 @@ def send(sock: socket.socket, data: bytes | bytearray | memoryview, is_begin: bo
         raise TimeoutError("the client stopped reading")
 
 
-def _await_room(sock: socket.socket) -> None:
+def _await_space(sock: socket.socket) -> None:
     poll = select.poll()  # select.select fails for descriptors from 1024 on
     poll.register(sock, select.POLLOUT)
     if not poll.poll(1000 * STALL_S):
@@ -81,7 +81,7 @@ class Content:
         """Send the body and return its length. Raises OSError if the client is gone, and P2pfsError."""
         begin, ask = self._at, FIRST_BYTES
         while self._at < self._end:
-            _await_room(sock)
+            _await_space(sock)
             before = self._at
             with _turns:
                 is_done = self._turn(sock, min(ask, self._end - self._at))
@@ -140,7 +140,7 @@ class Pieces(Content):
     def _pour_made(self, sock: socket.socket, make: Made) -> int:
         sent, length = 0, -1
         while sent != length:
-            _await_room(sock)
+            _await_space(sock)
             with _turns:
                 data = make()
                 if self._is_chunked and data:

@@ -22,7 +22,7 @@ from p2pfs.gateway.ipfs.pages import STYLE, page
 
 ROWS = 1000
 """The number of entries per page."""
-SORTED_MOST = 20_000
+MAX_SORTED_ENTRIES = 20_000
 """A directory with more entries is listed in stored order, which for a large (HAMT) directory is hash order."""
 VERSION = hashlib.sha256(f"1{STYLE}".encode()).hexdigest()[:8]
 """Part of the ETag, so that the ETag changes with the page's design."""
@@ -64,8 +64,8 @@ def _rows(node: NodeClient, cid: CID, number: int) -> tuple[list[Entry], bool]:
     """Return the entries of a page and whether it is the last page. Only these entries are inspected."""
     load = partial(blocks.load, node)
     entries = dag.entries(load, cid)
-    head = list(islice(entries, SORTED_MOST + 1))
-    if len(head) <= SORTED_MOST:
+    head = list(islice(entries, MAX_SORTED_ENTRIES + 1))
+    if len(head) <= MAX_SORTED_ENTRIES:
         head.sort(key=lambda entry: (entry.name.lower(), entry.name))
     first = (number - 1) * ROWS
     found = list(islice(chain(head, entries), first, first + ROWS + 1))

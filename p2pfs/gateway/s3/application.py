@@ -46,61 +46,61 @@ class S3Application:
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, add the common response headers and record metrics."""
         began = time.monotonic()
-        asked = S3Request(environ, self._node, self._backend, self._signers, self._domains)
-        response = self._answer(asked)
-        response.headers["x-amz-request-id"] = asked.id
+        request = S3Request(environ, self._node, self._backend, self._signers, self._domains)
+        response = self._answer(request)
+        response.headers["x-amz-request-id"] = request.id
         response.headers.setdefault("Server", "p2pfs")
-        response.headers.update(cors.headers(asked))
+        response.headers.update(cors.headers(request))
         environ[metrics.ROOM] = ROOM
-        metrics.count(ROOM, asked.method, response.status_code, time.monotonic() - began)
+        metrics.count(ROOM, request.method, response.status_code, time.monotonic() - began)
         return response(environ, start_response)
 
     @staticmethod
-    def _answer(asked: S3Request) -> Response:
+    def _answer(request: S3Request) -> Response:
         try:
-            return _handle(asked)
+            return _handle(request)
         except S3Error as error:
-            return _refusal(asked, _with_hint(asked, error))
+            return _refusal(request, _with_hint(request, error))
         except errors.P2pfsError as error:
             code = next(CODES[kind] for kind in type(error).__mro__ if kind in CODES)
-            log.warning("request %s: %s", asked.id, error)
-            return _refusal(asked, S3Error(code, str(error)))
+            log.warning("request %s: %s", request.id, error)
+            return _refusal(request, S3Error(code, str(error)))
         except Exception:
-            log.exception("request %s: %s %s failed", asked.id, asked.method, asked.path[:200])
-            return _refusal(asked, S3Error("InternalError"))
+            log.exception("request %s: %s %s failed", request.id, request.method, request.path[:200])
+            return _refusal(request, S3Error("InternalError"))
 
 
-def _handle(asked: S3Request) -> Response:
-    asked.read_query()
-    operation = routing.find(asked.method, asked.address, asked.query, asked.headers)
-    routing.check_inputs(operation, asked.query, asked.headers)
+def _handle(request: S3Request) -> Response:
+    request.read_query()
+    operation = routing.find(request.method, request.address, request.query, request.headers)
+    routing.check_inputs(operation, request.query, request.headers)
     if operation.handler is post_object.post:
-        post_object.read_form(asked)
-        routing.check_inputs(operation, asked.query, asked.headers)
+        post_object.read_form(request)
+        routing.check_inputs(operation, request.query, request.headers)
     if operation.needs:
-        version_id = asked.query.get("versionId", "")
-        access.need(asked, operation.needs, operation.action, asked.bucket, asked.key, version_id)
-        access.authorize_inputs(asked, operation.action)
-    return operation.handler(asked)
+        version_id = request.query.get("versionId", "")
+        access.need(request, operation.needs, operation.action, request.bucket, request.key, version_id)
+        access.authorize_inputs(request, operation.action)
+    return operation.handler(request)
 
 
-def _with_hint(asked: S3Request, error: S3Error) -> S3Error:
+def _with_hint(request: S3Request, error: S3Error) -> S3Error:
     """Add a hint to the error if the request looks virtual-hosted-style but was parsed as path-style."""
-    label, dot, _ = asked.headers.get("host", "").partition(".")
+    label, dot, _ = request.headers.get("host", "").partition(".")
     if error.code not in ("NoSuchBucket", "InvalidBucketName", "MethodNotAllowed") or not dot or label.isdigit():
         return error
     try:
-        if asked.address.is_by_host or not asked.backend.seen(label):
+        if request.address.is_by_host or not request.backend.seen(label):
             return error
     except errors.P2pfsError:
         return error
     return S3Error(error.code, f"{error.message}. {VIRTUAL_HOST_HINT}", error.headers, **error.fields)
 
 
-def _refusal(asked: S3Request, error: S3Error) -> Response:
+def _refusal(request: S3Request, error: S3Error) -> Response:
     if error.status == 304:
         return Response(status=304, headers=error.headers)
-    body = b"" if asked.method == "HEAD" else xml_documents.refusal(error, asked.path, asked.id)
+    body = b"" if request.method == "HEAD" else xml_documents.refusal(error, request.path, request.id)
     response = Response(body, error.status, error.headers, content_type="application/xml")
     if error.status == 503:
         response.headers["Retry-After"] = "1"

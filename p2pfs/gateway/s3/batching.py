@@ -10,7 +10,7 @@ from p2pfs.core.meta.ledger import Change, RowKey
 from p2pfs.core.protocol import block_batch, object_batch, wire
 from p2pfs.gateway.common.node_client import NodeClient
 
-AT_ONCE = 4
+MAX_BATCHES_IN_FLIGHT = 4
 """The maximum number of read batches in flight, and likewise of write batches."""
 WORTH_READS = 8
 """This many queued reads justify sending a batch while another is still in flight."""
@@ -37,10 +37,10 @@ class SmallObjects:
         self._node = node
         group = green.Group("small-objects")
         self._writes: Batcher[tuple[Change | None, bytes], Written] = Batcher(
-            group, "write", self._write, block_batch.BYTES, AT_ONCE, _weight, WORTH_WRITES
+            group, "write", self._write, block_batch.BYTES, MAX_BATCHES_IN_FLIGHT, _weight, WORTH_WRITES
         )
         self._reads: Batcher[tuple[str, str, bool], tuple[list[Any] | None, bytes | None]] = Batcher(
-            group, "read", self._read, MAX_READ, AT_ONCE, worth=WORTH_READS
+            group, "read", self._read, MAX_READ, MAX_BATCHES_IN_FLIGHT, worth=WORTH_READS
         )
 
     def write(self, content: bytes, change: Change | None) -> Written:

@@ -135,18 +135,18 @@ def _before(prefix: str) -> str:
 
 # --- request parameters --------------------------------------------------------------------------------------------
 
-def wish_v1(query: Mapping[str, str]) -> ListRequest:
+def parse_list_v1(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListObjects. Raises S3Error InvalidArgument."""
     return _wish(query, query.get("marker", ""))
 
 
-def wish_v2(query: Mapping[str, str]) -> ListRequest:
+def parse_list_v2(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListObjectsV2. Raises S3Error InvalidArgument."""
     token = query.get("continuation-token")
     return _wish(query, _opened(token) if token else query.get("start-after", ""))
 
 
-def wish_buckets(query: Mapping[str, str]) -> ListRequest:
+def parse_list_buckets(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListBuckets, whose limit defaults to MAX_BUCKETS. Raises S3Error InvalidArgument."""
     text, token = query.get("max-buckets") or str(MAX_BUCKETS), query.get("continuation-token")
     if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) <= MAX_BUCKETS):
@@ -155,7 +155,7 @@ def wish_buckets(query: Mapping[str, str]) -> ListRequest:
     return ListRequest(query.get("prefix", ""), "", _opened(token) if token else "", int(text))
 
 
-def wish_versions(query: Mapping[str, str]) -> ListRequest:
+def parse_list_versions(query: Mapping[str, str]) -> ListRequest:
     """Parse the key-level parameters of ListObjectVersions. Raises S3Error InvalidArgument."""
     if query.get("version-id-marker") and not query.get("key-marker"):
         raise S3Error("InvalidArgument", "A version-id marker cannot be specified without a key marker",

@@ -56,7 +56,7 @@ def global_value(name: str, request: Request, who: str, node: NodeClient) -> str
 class Check(NamedTuple):
     """One permission that a request needs."""
 
-    asked: S3Request
+    request: S3Request
     action: str
     bucket: str
     key: str = ""
@@ -73,20 +73,20 @@ class Check(NamedTuple):
 
     def value(self, name: str) -> str | list[str] | None:
         """Look up a condition key, as a `policy_conditions.Context`. Raises S3Error for a malformed input."""
-        asked, detail = self.asked, name.partition(":")[2]
+        request, detail = self.request, name.partition(":")[2]
         if name in HEADER_KEYS:
-            return asked.headers.get(HEADER_KEYS[name])
+            return request.headers.get(HEADER_KEYS[name])
         if name.startswith("aws:"):
-            return global_value(name, asked.wsgi, asked.whose, asked.node)
+            return global_value(name, request.wsgi, request.whose, request.node)
         if detail == "versionid":
             return self.version_id or None
         if detail.startswith("existingobjecttag/"):
             return self._existing_tags().get(detail.partition("/")[2])
         if detail in ("prefix", "delimiter", "max-keys"):
-            query = asked.query if self.prefix is None else {"prefix": self.prefix}
+            query = request.query if self.prefix is None else {"prefix": self.prefix}
             return query.get(detail) if self.action in LISTINGS else None
         if detail in _OF_ALL_ACTIONS:
-            return asked.headers.get(detail)
+            return request.headers.get(detail)
         if not self.action.startswith(("Put", "Create", "Bypass")):
             return None
         if name == TAG_KEYS:
@@ -97,33 +97,33 @@ class Check(NamedTuple):
 
     def _existing_tags(self) -> Mapping[str, str]:
         try:
-            return self.asked.backend.object(self.bucket, self.key, self.version_id).tags
+            return self.request.backend.object(self.bucket, self.key, self.version_id).tags
         except S3Error as error:
             if not error.code.startswith("NoSuch"):
                 raise
             return {}
 
     def _is_put_of(self, subresource: str) -> bool:
-        return self.asked.method == "PUT" and subresource in self.asked.query
+        return self.request.method == "PUT" and subresource in self.request.query
 
     def _new_tags(self) -> Mapping[str, str]:
         if self.tags is not None:
             return self.tags
         if self.key and self._is_put_of("tagging"):
-            return read_tagging(self.asked.document())
-        return upload_tags(self.asked.headers)
+            return read_tagging(self.request.document())
+        return upload_tags(self.request.headers)
 
     def _lock_value(self, name: str) -> str | None:
-        asked, now_ms = self.asked, self.asked.node.stamp_ms()
+        request, now_ms = self.request, self.request.node.stamp_ms()
         lock: Mapping[str, Any]
         if name == "object-lock-legal-hold":
             if self._is_put_of("legal-hold"):
-                return "ON" if lock_documents.read_hold(asked.document()) else "OFF"
-            return asked.headers.get(lock_documents.HOLD)
+                return "ON" if lock_documents.read_hold(request.document()) else "OFF"
+            return request.headers.get(lock_documents.HOLD)
         if self._is_put_of("retention"):
-            lock = lock_documents.read_retention(asked.document(), now_ms)
+            lock = lock_documents.read_retention(request.document(), now_ms)
         else:
-            lock = lock_documents.of_headers(asked.headers, now_ms)
+            lock = lock_documents.of_headers(request.headers, now_ms)
         if "mode" not in lock:
             return None
         return {
@@ -133,12 +133,10 @@ class Check(NamedTuple):
 
     def _header(self, name: str) -> str | None:
         """Return a header's value in canonical form, so that another spelling cannot evade a Deny."""
-        headers = self.asked.headers
+        headers = self.request.headers
         if name == "x-amz-acl":
-            body = self.asked.document() if self._is_put_of("acl") else b""
+            body = self.request.document() if self._is_put_of("acl") else b""
             return acls.of_request(headers, body) or headers.get(name)
-        if name == "x-amz-storage-class" and name in headers:
-            return headers[name].upper()
         if name == SOURCE and name in headers:
             return unquote(headers[name].partition("?")[0].encode("latin-1", "replace")).removeprefix("/")
         if name == "x-amz-storage-class" and name in headers:

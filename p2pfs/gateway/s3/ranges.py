@@ -11,23 +11,23 @@ from p2pfs.gateway.s3.rows import Object
 from p2pfs.gateway.s3.xml_documents import MAX_PARTS
 
 
-def select_range(asked: S3Request, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
+def select_range(request: S3Request, found: Object, headers: dict[str, str]) -> tuple[int, int, int]:
     """Return start, exclusive end and status, and add the range's response headers. Raises S3Error.
 
     Unlike in RFC 9110, ranges also apply to HEAD.
     """
-    if "partNumber" in asked.query:
-        if "range" in asked.headers:
+    if "partNumber" in request.query:
+        if "range" in request.headers:
             raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
-        part: Stretch | None = _part(asked.query["partNumber"], found)
+        part: Stretch | None = _part(request.query["partNumber"], found)
         if found.part_sizes:
             headers["x-amz-mp-parts-count"] = str(len(found.part_sizes))
     else:
         try:
-            part = single_range(asked.headers, Validators(found.etag, found.modified), found.length)
+            part = single_range(request.headers, Validators(found.etag, found.modified), found.length)
         except Unsatisfiable:
             raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{found.length}"},
-                          ActualObjectSize=str(found.length), RangeRequested=asked.headers["range"]) from None
+                          ActualObjectSize=str(found.length), RangeRequested=request.headers["range"]) from None
     if part is None:
         return 0, found.length, 200
     if part.start == part.stop:  # Content-Range cannot express an empty part

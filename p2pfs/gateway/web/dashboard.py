@@ -31,7 +31,7 @@ MAX_PINS = 20_000
 MAX_OBJECTS = 5_000
 """Only this many objects are included, across all buckets and in name order."""
 PAGE = 25
-ROWS_AT_ONCE = 200
+ROWS_PER_BATCH = 200
 FRESH_S = 2.0
 """How long all searches share the cached pin list."""
 ORDERS: dict[str, Callable[[PinRow], Any]] = {
@@ -81,7 +81,7 @@ def objects(node: NodeClient) -> Iterator[PinRow]:
 
 
 def _ledger(node: NodeClient, place: RowKey) -> Iterator[Row]:
-    while found := node.rows(after=place, limit=ROWS_AT_ONCE, is_old_enough=True)["rows"]:
+    while found := node.rows(after=place, limit=ROWS_PER_BATCH, is_old_enough=True)["rows"]:
         for row in map(Row.from_wire, found):
             place = row.place
             yield row

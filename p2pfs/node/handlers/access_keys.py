@@ -44,7 +44,7 @@ def signer(services: Services, session: Session, line: Line) -> None:
     """SIGNER: return an access key's permissions and secret to a gateway that has to verify a signature."""
     name = str(wire.parse_json(session.body(), dict).get("access_key"))
     services.proposer.refresh()
-    row = services.keeping.read(lambda reader: reader.row(RowKey(KIND, "", name)))
+    row = services.raft_node.read(lambda reader: reader.row(RowKey(KIND, "", name)))
     if row is None:
         raise errors.NotFound(f"there is no access key {name[:128]!r}")
     session.reply(wire.dump_json({**_shown(row), "secret_key": _open(services, row)}))
@@ -58,7 +58,7 @@ def unusable_keys(services: Services) -> list[str]:
         return True
 
     with contextlib.suppress(errors.Unready):
-        rows = services.keeping.read(lambda reader: reader.after(RowKey(KIND), _MOST))
+        rows = services.raft_node.read(lambda reader: reader.after(RowKey(KIND), _MOST))
         return [row.place.key for row in rows if is_unusable(row)]
     return []
 
@@ -75,7 +75,7 @@ def reencrypted(services: Services, row: Row) -> Row:
             "its secret is encrypted with another cluster secret; add that one as the second line of this node's "
             "[cluster] secret_file for the import (a lone node's is the file own-secret), or make a new key"
         ) from None
-    current = services.keeping.read(lambda reader: reader.row(row.place))
+    current = services.raft_node.read(lambda reader: reader.row(row.place))
     if current is not None:
         with contextlib.suppress(errors.Refused):
             if _open(services, current) == secret:  # encrypting it again would make equal keys differ
@@ -105,14 +105,14 @@ def _new(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
 
 def _list(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
     services.proposer.refresh()
-    rows = services.keeping.read(lambda reader: reader.after(RowKey(KIND), _MOST))
+    rows = services.raft_node.read(lambda reader: reader.after(RowKey(KIND), _MOST))
     return {"keys": list(map(_shown, rows))}
 
 
 def _remove(services: Services, wish: dict[str, Any]) -> dict[str, Any]:
     place = RowKey(KIND, "", str(wish.get("access_key")))
     services.proposer.refresh()
-    row = services.keeping.read(lambda reader: reader.row(place))
+    row = services.raft_node.read(lambda reader: reader.row(place))
     if row is None:
         raise errors.NotFound(f"there is no access key {place.key[:128]!r}")
     services.proposer.change(Change(((place, None),)))

@@ -126,11 +126,11 @@ def gc(services: Services, session: Session, line: Line) -> None:
 def drain(services: Services, session: Session, line: Line) -> None:
     """DRAIN: hand this node's shards over to the others. With `wait`, respond once they hold all of its data."""
     flags = read_flags(session.body(), "wait", "cancel")
-    membership, pinning = services.cluster.membership, services.pinning
+    membership, replicated_catalog = services.cluster.membership, services.replicated_catalog
     is_wanted = not flags["cancel"]
     if is_wanted and not membership.me.drains:
         require_others(services)
-    pinning.run(pinning.catalog.remember, DRAINING, "yes" if is_wanted else "no")
+    replicated_catalog.run(replicated_catalog.catalog.remember, DRAINING, "yes" if is_wanted else "no")
     membership.drain(is_wanted)
     services.cluster.changed()
     answer = _look(services)

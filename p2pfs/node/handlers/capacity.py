@@ -68,7 +68,7 @@ def room(services: Services, session: Session, line: Line) -> None:
 
 def _until(services: Services) -> float:
     """Return the Unix time at which everything removed so far becomes eligible for garbage collection."""
-    pinning, grace_s = services.pinning, services.config.storage.gc_grace
-    now_s = pinning.now_ms() / 1000
-    last = pinning.run(pinning.catalog.removed_since, int((now_s - grace_s) * 1000), None, 1)
+    replicated_catalog, grace_s = services.replicated_catalog, services.config.storage.gc_grace
+    now_s = replicated_catalog.now_ms() / 1000
+    last = replicated_catalog.run(replicated_catalog.catalog.removed_since, int((now_s - grace_s) * 1000), None, 1)
     return (last[0].removed_ms / 1000 if last else now_s) + grace_s

@@ -13,7 +13,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.node.handlers.services import Services
 from p2pfs.node.transfer.ingest import Ingest
 
-AT_ONCE = 1024
+BATCH_SIZE = 1024
 """Number of blocks in one query to all members."""
 
 
@@ -26,7 +26,7 @@ def secure(services: Services, ingest: Ingest, root: CID) -> int:
     """
     blocks = 0
     cids = (visit.cid for visit in services.reader.walk(root))
-    while batch := list(islice(cids, AT_ONCE)):
+    while batch := list(islice(cids, BATCH_SIZE)):
         found, _ = services.fetcher.holders(batch, "renew")
         gone = [cid for cid, holders in zip(batch, found, strict=True) if not holders]
         if gone:
@@ -53,7 +53,7 @@ def secure_all(services: Services, ingest: Ingest, roots: list[CID]) -> dict[CID
                 incomplete[root] = str(error)[:300]
 
     blocks = below()
-    while batch := list(islice(blocks, AT_ONCE)):
+    while batch := list(islice(blocks, BATCH_SIZE)):
         found, _ = services.fetcher.holders([cid for _, cid in batch], "renew")
         for (root, cid), holders in zip(batch, found, strict=True):
             if not holders:
@@ -105,14 +105,14 @@ def make_pins(services: Services, ingest: Ingest, pins: list[Pin], has: Right) -
     Raises TooFewNodes if too few nodes stored the records durably. Nothing is rolled back in that case: a tombstone
     would also remove what others stored earlier under the same key, which this node may never have seen.
     """
-    pinning = services.pinning
+    replicated_catalog = services.replicated_catalog
     # Take the timestamp now, however long replication took: peers that synchronized with this node in the meantime have
     # not seen these pins (docs/CATALOG.md).
     lowers = Right.ADMINISTER in has
-    pins = pinning.over([pin._replace(stamp=pinning.stamp()) for pin in pins], lowers)
+    pins = replicated_catalog.over([pin._replace(stamp=replicated_catalog.stamp()) for pin in pins], lowers)
     # From here on, another node may have the pins even if something fails.
     ingest.keep()
-    holders = pinning.publish(pins, ingest.quorum)
+    holders = replicated_catalog.publish(pins, ingest.quorum)
     if len(holders) >= ingest.quorum:
         return
     roots = ", ".join(sorted({str(pin.cid) for pin in pins}))

@@ -29,7 +29,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.members.peer import Peer
 
 ASK_S = 2.0
-LOST_MOST = 100
+MAX_LOST_PINS = 100
 """Maximum number of lost pins that one member reports."""
 
 
@@ -72,8 +72,8 @@ class Checkup(NamedTuple):
             raise errors.ProtocolError("a HEALTH response does not say how current it is")
         if not isinstance(oldest, int | float | None):
             raise errors.ProtocolError("a HEALTH response has no oldest_scrub_s")
-        if not isinstance(lost, list) or len(lost) > LOST_MOST:
-            raise errors.ProtocolError(f"a HEALTH response may list at most {LOST_MOST} lost pins")
+        if not isinstance(lost, list) or len(lost) > MAX_LOST_PINS:
+            raise errors.ProtocolError(f"a HEALTH response may list at most {MAX_LOST_PINS} lost pins")
         return cls(
             Figures.from_wire(value), is_current, is_done_once, oldest, [_lost(row) for row in lost],
             tuple(problems_from_wire(value.get("problems", []))),
@@ -94,7 +94,7 @@ def _lost(row: object) -> Lost:
 def checkup(services: Services) -> Checkup:
     """Return this node's health report."""
     audit = services.audit
-    lost = [Lost(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:LOST_MOST]]
+    lost = [Lost(str(it.pin.cid), it.pin.name, it.blocks, it.bytes) for it in audit.lost_pins[:MAX_LOST_PINS]]
     is_failing = any(worker.name.startswith("ledger") for worker in green.failing_workers())
     return Checkup(
         audit.figures, audit.is_current, audit.is_done_once, services.scrub.progress()["oldest_s"], lost,

@@ -24,7 +24,7 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
     options = read_options(session.body())
     session.title = options.get("name", "")
-    services.pinning.check_room()
+    services.replicated_catalog.check_space()
     ingest = new_ingest(services, options)
     with running(session, ingest):
         parts = Parts(session)

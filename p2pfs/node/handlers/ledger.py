@@ -23,7 +23,7 @@ def keep(services: Services, session: Session, line: Line) -> None:
     sender, whom = line.args
     if sender.partition("/")[0] != member_id(session):
         raise errors.IdentityRefused(f"KEEP says {sender[:64]}, the certificate says {member_id(session)}")
-    session.reply(services.keeping.hear(sender, whom, session.body()))
+    session.reply(services.raft_node.hear(sender, whom, session.body()))
 
 
 def learn(services: Services, session: Session, line: Line) -> None:
@@ -71,7 +71,7 @@ def rows(services: Services, session: Session, line: Line) -> None:
         return
     if not wish.get("is_old_enough"):
         services.proposer.refresh()
-    answer = services.keeping.read(lambda reader: _answer(reader, wish))
+    answer = services.raft_node.read(lambda reader: _answer(reader, wish))
     while len(body := wire.dump_json(answer)) > wire.MAX_BLOCK and len(found := answer.get("rows", ())) > 1:
         answer |= {"rows": found[: max(1, len(found) * wire.MAX_BLOCK // len(body))], "is_cut": True}
     session.reply(body)
@@ -97,4 +97,4 @@ def change(services: Services, session: Session, line: Line) -> None:
     """CHANGE: commit one transaction. Returns its sequence number, or the row key whose precondition failed."""
     wanted = Change.from_wire(wire.parse_json(session.body(), dict))
     services.raft_cluster.need()
-    session.reply(wire.dump_json({"outcome": orphaned_uploads.apply(services.keeping, services.proposer, wanted)}))
+    session.reply(wire.dump_json({"outcome": orphaned_uploads.apply(services.raft_node, services.proposer, wanted)}))

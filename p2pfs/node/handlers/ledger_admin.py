@@ -58,7 +58,7 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
     request = Request.parse(session.body())
     services.proposer.sync()
     groups = [
-        RowKey(kind, bucket, "", restore.FIRST) for kind, bucket in services.keeping.read(methodcaller("groups"))
+        RowKey(kind, bucket, "", restore.FIRST) for kind, bucket in services.raft_node.read(methodcaller("groups"))
         if kind.startswith(conflicts.PREFIX) and request.history in ("", restore.history_of(RowKey(kind)))
     ]
     if request.do == "list":
@@ -71,7 +71,7 @@ def handle_conflicts(services: Services, session: Session, line: Line) -> None:
 
 def _pages(services: Services, groups: list[RowKey], scope: Scope) -> Iterator[list[Row]]:
     for place in groups:
-        while page := services.keeping.read(methodcaller("after", place, restore.PAGE)):
+        while page := services.raft_node.read(methodcaller("after", place, restore.PAGE)):
             place = page[-1].place
             if chosen := [row for row in page if scope.includes(conflicts.original_place(row.place))]:
                 yield chosen

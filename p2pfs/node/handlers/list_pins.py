@@ -71,7 +71,7 @@ def page(services: Services, session: Session, line: Line) -> None:
     """PAGE: return pins, and the cursor to pass as `after` for the next page; it is null on the last page."""
     wish = PageRequest.parse(session.body())
     if wish.begins is not None:
-        names = services.pinning.run(services.pinning.catalog.names_from, wish.begins, wish.limit)
+        names = services.replicated_catalog.run(services.replicated_catalog.catalog.names_from, wish.begins, wish.limit)
         session.reply(wire.dump_json({"names": fitting(names), "next": None}))
         return
     if wish.removed and wish.ref is not None:
@@ -122,18 +122,20 @@ def _first(found: Iterable[Row], limit: int) -> tuple[list[Row], Pin | None]:
 
 def _plain(services: Services, wish: PageRequest) -> Iterator[Row]:
     """Return all pins, the pins of one name, or the removed versions of one name."""
-    pinning, catalog = services.pinning, services.pinning.catalog
+    replicated_catalog, catalog = services.replicated_catalog, services.replicated_catalog.catalog
     if wish.name is None:
-        return ((pin, {}) for pin in pinning.run(catalog.pins, wish.after, wish.limit + 1))
+        return ((pin, {}) for pin in replicated_catalog.run(catalog.pins, wish.after, wish.limit + 1))
     if not wish.removed:
-        return ((pin, {}) for pin in pinning.run(catalog.named, wish.name, wish.after, wish.limit + 1))
-    removed = pinning.run(catalog.removed_since, _kept_since_ms(services), wish.after, wish.limit + 1, wish.name)
+        return ((pin, {}) for pin in replicated_catalog.run(catalog.named, wish.name, wish.after, wish.limit + 1))
+    removed = replicated_catalog.run(
+        catalog.removed_since, _kept_since_ms(services), wish.after, wish.limit + 1, wish.name
+    )
     return ((pin, _until(services, pin)) for pin in removed)
 
 
 def _kept_since_ms(services: Services) -> int:
     """Return the start of the grace period. Pins removed before it may have been garbage-collected."""
-    return services.pinning.now_ms() - int(services.config.storage.gc_grace * 1000)
+    return services.replicated_catalog.now_ms() - int(services.config.storage.gc_grace * 1000)
 
 
 def _until(services: Services, pin: Pin) -> dict[str, Any]:
@@ -156,14 +158,14 @@ def _rank(pin: Pin) -> tuple[int, bytes, str]:
 def _look(services: Services, wish: PageRequest) -> tuple[list[Row], Pin | None]:
     """Scan pins for up to PAGE_S, and return the matches and the pin to continue after."""
     last, rows, end = wish.after, Rows(wish.limit), time.monotonic() + PAGE_S
-    catalog, count, pattern = services.pinning.catalog, min(wish.limit, SLICE), wish.pattern or "*"
+    catalog, count, pattern = services.replicated_catalog.catalog, min(wish.limit, SLICE), wish.pattern or "*"
     while True:
         if wish.removed:
-            found, beyond = services.pinning.run(
+            found, beyond = services.replicated_catalog.run(
                 catalog.look_removed, _kept_since_ms(services), last, count, pattern
             )
         else:
-            found, beyond = services.pinning.run(catalog.look, last, count, pattern, not wish.newest)
+            found, beyond = services.replicated_catalog.run(catalog.look, last, count, pattern, not wish.newest)
         for number, (pin, versions) in enumerate(found, 1):
             rows.add(pin, {"versions": versions, "type": _type(services, pin), **_until(services, pin)})
             if rows.is_full:

@@ -35,7 +35,7 @@ def versions(services: Services, session: Session, line: Line) -> None:
 
     def pins() -> Iterator[Pin | None]:
         after = None
-        while some := services.pinning.run(services.pinning.catalog.named, name, after, 100):
+        while some := services.replicated_catalog.run(services.replicated_catalog.catalog.named, name, after, 100):
             yield from some
             after = some[-1]
         yield None
@@ -55,7 +55,7 @@ def versions(services: Services, session: Session, line: Line) -> None:
 def _is_pinned(services: Services, name: str) -> bool:
     """Report whether a pin has this name, catching up with the peers if none is found locally."""
     def look() -> bool:
-        return services.pinning.run(services.pinning.catalog.find_name, name) is not None
+        return services.replicated_catalog.run(services.replicated_catalog.catalog.find_name, name) is not None
 
     if look():
         return True

@@ -61,7 +61,7 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
     objects(services).bucket(bucket)
     name = f"{bucket}@{time.strftime(DATE, time.gmtime())}"
     session.title = name
-    services.pinning.check_room()
+    services.replicated_catalog.check_space()
     ingest = new_ingest(services, {})
     with running(session, ingest), frozen_ledger(services) as reader:
         tree = Tree(services, ingest, reader, bucket)
@@ -78,11 +78,11 @@ def snapshot(services: Services, session: Session, line: Line) -> None:
 @contextlib.contextmanager
 def frozen_ledger(services: Services, may_lack_rows: bool = False) -> Iterator[LedgerReader]:
     """Yield a snapshot of the ledger for the `with` block, without blocking writers. Raises Unready."""
-    keeping, beginnings = services.keeping, services.keeping.beginnings
-    with contextlib.closing(keeping.guarded(lambda: LedgerReader(keeping.path))) as reader, reader.frozen():
-        keeping.guarded(lambda: services.local.run(lambda: reader.level))  # the first read fixes the snapshot
+    raft_node, beginnings = services.raft_node, services.raft_node.beginnings
+    with contextlib.closing(raft_node.guarded(lambda: LedgerReader(raft_node.path))) as reader, reader.frozen():
+        raft_node.guarded(lambda: services.local.run(lambda: reader.level))  # the first read fixes the snapshot
         if not may_lack_rows:
-            keeping.check_whole(beginnings)
+            raft_node.check_whole(beginnings)
         yield reader
 
 

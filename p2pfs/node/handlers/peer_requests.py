@@ -15,7 +15,7 @@ from p2pfs.node.handlers.services import Services
 from p2pfs.node.meta.anti_entropy import format_digests
 from p2pfs.node.meta.catalog import BATCH
 
-HAVE_MOST = 4096
+MAX_HAVE_CIDS = 4096
 """Maximum number of CIDs in one HAVE."""
 BUFFER_WAIT_S = 10.0
 """How long a PUT or GET waits for a buffer: longer than a full disk queue takes, shorter than the caller's timeout."""
@@ -77,7 +77,7 @@ def members(services: Services, session: Session, line: Line) -> None:
 
 def have(services: Services, session: Session, line: Line) -> None:
     """HAVE: respond with `1` or `0` for each block, depending on whether this node has it."""
-    cids = block_batch.unpack_cids(session.body(), HAVE_MOST)
+    cids = block_batch.unpack_cids(session.body(), MAX_HAVE_CIDS)
     found = services.local.have([cid.multihash for cid in cids], renew=line.args[0] == "renew")
     session.reply(bytes(b"01"[flag] for flag in found))
 
@@ -119,7 +119,7 @@ def puts(services: Services, session: Session, line: Line) -> None:
 
 def gets(services: Services, session: Session, line: Line) -> None:
     """GETS: return a batch of verified small blocks, omitting those that are missing or do not fit."""
-    cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
+    cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
     with services.serve_buffers.of(session.whose).buffer(BUFFER_WAIT_S) as view:
         found = services.local.read_small([cid.multihash for cid in cids], view)
     session.reply(block_batch.pack(
@@ -135,13 +135,13 @@ def discard(services: Services, session: Session, line: Line) -> None:
 
 def pin(services: Services, session: Session, line: Line) -> None:
     """PIN: merge catalog records durably. An empty request asks for this node's anti-entropy watermarks."""
-    pinning = services.pinning
-    records = pinning.read(session.body())
-    refused = sum(map(pinning.is_refused, records))
-    changed = pinning.take_in(records, member_id(session))
-    full = pinning.without_room(records)
+    replicated_catalog = services.replicated_catalog
+    records = replicated_catalog.read(session.body())
+    refused = sum(map(replicated_catalog.is_refused, records))
+    changed = replicated_catalog.take_in(records, member_id(session))
+    full = replicated_catalog.without_room(records)
     answer = {"changed": changed, "refused": refused, "full": full}
-    if changed < len(records) and (tombstone := pinning.outranked(records)):
+    if changed < len(records) and (tombstone := replicated_catalog.outranked(records)):
         answer["outranked_by"] = tombstone
     seen = {} if records else {"seen": services.anti_entropy.levels.seen()}
     session.reply(wire.dump_json(answer | seen))
@@ -149,7 +149,7 @@ def pin(services: Services, session: Session, line: Line) -> None:
 
 def digests(services: Services, session: Session, line: Line) -> None:
     """DIGESTS: return one line for each catalog partition."""
-    session.reply(format_digests(services.pinning.run(services.pinning.catalog.digests)))
+    session.reply(format_digests(services.replicated_catalog.run(services.replicated_catalog.catalog.digests)))
 
 
 def bucket(services: Services, session: Session, line: Line) -> None:
@@ -158,7 +158,7 @@ def bucket(services: Services, session: Session, line: Line) -> None:
     if number >= BUCKETS:
         raise errors.ProtocolError(f"there is no bucket {number}")
     theirs = split_digests(session.body())
-    records, alone = services.pinning.run(services.pinning.catalog.differences, number, theirs)
+    records, alone = services.replicated_catalog.run(services.replicated_catalog.catalog.differences, number, theirs)
     for start in range(0, len(records), BATCH):
         session.part(wire.dump_json([record.to_wire() for record in records[start : start + BATCH]]))
         green.sleep(0)
@@ -167,5 +167,5 @@ def bucket(services: Services, session: Session, line: Line) -> None:
 
 def health(services: Services, session: Session, line: Line) -> None:
     """HEALTH: return this node's audit results."""
-    lacks_records = services.pinning.run(services.pinning.catalog.lacks_records)
+    lacks_records = services.replicated_catalog.run(services.replicated_catalog.catalog.lacks_records)
     session.reply(wire.dump_json(checkup(services).to_wire() | {"lacks_records": lacks_records}))

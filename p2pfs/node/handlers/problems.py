@@ -21,7 +21,9 @@ def lacks_records(services: Services) -> bool:
 
     Returns False while the disk is failing: that is reported anyway, and a read might hang.
     """
-    return not services.cluster.takes_nothing and services.pinning.run(services.pinning.catalog.lacks_records)
+    return not services.cluster.takes_nothing and services.replicated_catalog.run(
+        services.replicated_catalog.catalog.lacks_records
+    )
 
 
 def _of_catalog(services: Services) -> list[Problem]:

@@ -20,7 +20,7 @@ def raise_copies(services: Services, session: Session, line: Line) -> None:
     """RAISE: publish updated pin records. The audits on all nodes then create the replicas."""
     ref, replicas = _options(services, session.body())
     work, looked_at, raised = Work(), 0, 0
-    total = 1 if ref else services.pinning.run(services.pinning.catalog.counts).live
+    total = 1 if ref else services.replicated_catalog.run(services.replicated_catalog.catalog.counts).live
 
     def progress() -> dict[str, Any]:
         return {"phase": "raise", "done": looked_at, "total": total, "fetched_bytes": 0, "left_bytes": 0}
@@ -34,7 +34,7 @@ def raise_copies(services: Services, session: Session, line: Line) -> None:
                 for pin in page if pin.replicas < replicas
             ]
             if records:
-                services.pinning.publish(records, insists=False)
+                services.replicated_catalog.publish(records, insists=False)
                 raised += len(records)
             looked_at += len(page)
     session.reply(wire.dump_json({"pins": raised, "replicas": replicas}))
@@ -53,18 +53,18 @@ def _pins(services: Services, ref: str | None) -> Iterator[list[Pin]]:
 
     Raises NotFound, UsageError.
     """
-    pinning = services.pinning
+    replicated_catalog = services.replicated_catalog
     if ref is not None:
-        found = resolve(ref, pinning, services.fetcher, services.config.storage.gc_grace)
+        found = resolve(ref, replicated_catalog, services.fetcher, services.config.storage.gc_grace)
         if found.path:
             raise errors.UsageError(f"{ref!r} is inside a root; only a root has a replica count")
-        pins = [found.pin] if found.pin else pinning.run(pinning.catalog.find_cid, found.cid)
+        pins = [found.pin] if found.pin else replicated_catalog.run(replicated_catalog.catalog.find_cid, found.cid)
         if not pins:
             raise errors.NotFound(f"{found.cid} is not pinned")
         yield pins
         return
     # Iterate by timestamp: a raised pin moves in that order, but never past the cursor.
     after = None
-    while page := pinning.run(pinning.catalog.pins, after, BATCH):
+    while page := replicated_catalog.run(replicated_catalog.catalog.pins, after, BATCH):
         yield page
         after = page[-1]

@@ -42,12 +42,12 @@ def find(services: Services, line: Line) -> Found:
 def names(services: Services) -> Resolver:
     """Return the resolver for REFs in user requests."""
     grace_s = services.config.storage.gc_grace
-    return Resolver(services.pinning, services.fetcher, services.anti_entropy, objects(services), grace_s)
+    return Resolver(services.replicated_catalog, services.fetcher, services.anti_entropy, objects(services), grace_s)
 
 
 def objects(services: Services) -> Objects:
     """Return the interface to the objects in buckets."""
-    return Objects(services.keeping, services.proposer, services.clock.object_stamp_ms)
+    return Objects(services.raft_node, services.proposer, services.clock.object_stamp_ms)
 
 
 def send_rows(session: Session, rows: Iterable[dict[str, Any]]) -> None:
@@ -81,7 +81,7 @@ def read(services: Services, session: Session, line: Line) -> None:
 
 def reads(services: Services, session: Session, line: Line) -> None:
     """READS: return single-block small files from any node, except those that `SmallReader.read` omits."""
-    cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
+    cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
     # The buffer is scratch space for disk reads, and also accounts for the memory that a slow reader ties up.
     with services.paced_buffers.of(session.whose).buffer() as scratch:
         session.reply(block_batch.pack(services.small.read(cids, scratch)))
@@ -192,7 +192,7 @@ def pins(services: Services, session: Session, line: Line) -> None:
     """PINS: list all pins, newest first."""
     def rows() -> Iterable[dict[str, Any]]:
         after = None
-        while page := services.pinning.run(services.pinning.catalog.pins, after, 1000):
+        while page := services.replicated_catalog.run(services.replicated_catalog.catalog.pins, after, 1000):
             yield from map(pin_row, page)
             after = page[-1]
 
@@ -206,7 +206,7 @@ def stat(services: Services, session: Session, line: Line) -> None:
     reader = services.reader
     entry = reader.entry(found.cid)
     blocks, total = reader.figures(found.cid)
-    named = services.pinning.run(services.pinning.catalog.find_cid, found.cid)
+    named = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, found.cid)
     row: dict[str, Any] = {
         "cid": str(found.cid), **entry, "blocks": blocks, "bytes": total, "entries": None, "target": None,
         "sha256": None, "pins": [], "total_size": entry["size"], "created": None,

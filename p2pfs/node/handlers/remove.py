@@ -78,7 +78,7 @@ def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]
         if not fitting:
             raise
         for name in fitting:
-            yield from _bury(services, wish, versions.live(services.pinning, name))
+            yield from _bury(services, wish, versions.live(services.replicated_catalog, name))
         return
     if found.place is not None:
         name = f"{SCHEME}{found.place.bucket}/{found.place.key}"
@@ -91,11 +91,11 @@ def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]
     if found.path:
         raise errors.UsageError(f"{wish.ref!r} is inside a root; only a root can be removed")
     if found.pin is not None and found.pin.name == wish.ref:
-        yield from _bury(services, wish, versions.live(services.pinning, wish.ref))
+        yield from _bury(services, wish, versions.live(services.replicated_catalog, wish.ref))
         return
     if wish.keep_last:
         raise errors.UsageError(f"{wish.ref!r} is one version; give a name to keep some of its versions")
-    pins = services.pinning.run(services.pinning.catalog.find_cid, found.cid)
+    pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, found.cid)
     if not pins:
         raise errors.NotFound(f"{found.cid} is not pinned")
     yield from _bury(services, wish, pins)
@@ -103,23 +103,23 @@ def _remove(services: Services, wish: RemoveRequest) -> Iterator[dict[str, Any]]
 
 def _names_like(services: Services, wish: RemoveRequest) -> list[str]:
     """Return the names that match a REF that was not found, if it is a pattern."""
-    pinning = services.pinning
+    replicated_catalog = services.replicated_catalog
     if not wish.patterns or not WILD & set(wish.ref):
         return []
-    if pinning.run(pinning.catalog.find_removed, name=wish.ref):
+    if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=wish.ref):
         return []  # `report[1]` was a name a moment ago: removing it twice must not remove `report1`
-    return list(versions.names_like(pinning, wish.ref))
+    return list(versions.names_like(replicated_catalog, wish.ref))
 
 
 def _bury(services: Services, wish: RemoveRequest, pins: Iterable[Pin]) -> Iterator[dict[str, Any]]:
     """Write tombstones for the pins that the request selects. `pins` must be ordered newest first."""
-    pinning = services.pinning
+    replicated_catalog = services.replicated_catalog
     oldest = services.clock.require_ms() / 1000 - wish.older_than_s if wish.older_than_s else 0
     going = [pin for pin in islice(pins, wish.keep_last, None) if not wish.older_than_s or pin.created < oldest]
     until = None
     if not wish.dry_run:
-        versions.bury(pinning, going, services.cluster.id)
-        until = pinning.now_ms() / 1000 + services.config.storage.gc_grace
+        versions.bury(replicated_catalog, going, services.cluster.id)
+        until = replicated_catalog.now_ms() / 1000 + services.config.storage.gc_grace
     for pin in going:
         yield {"cid": str(pin.cid), "name": pin.name, "size": pin.size, "created": pin.created, "until": until}
 
@@ -134,7 +134,7 @@ def restore(services: Services, session: Session, line: Line) -> None:
         renew(services, ingest)
         make_pins(services, ingest, [
             pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
-            for pin in versions.in_old_order(services.pinning, records)
+            for pin in versions.in_old_order(services.replicated_catalog, records)
         ], session.party.rights)
     session.reply(wire.dump_json({"restored": [{"cid": str(pin.cid), "name": pin.name} for pin in records]}))
 
@@ -150,27 +150,30 @@ def find_to_restore(services: Services, ref: str) -> list[Pin]:
 
 def to_restore(services: Services, ref: str) -> list[Pin]:
     """Return the tombstones that a REF refers to, or its live pins if there are none. Raises NotFound."""
-    pinning, catalog = services.pinning, services.pinning.catalog
+    replicated_catalog, catalog = services.replicated_catalog, services.replicated_catalog.catalog
     try:
         cid = CID.parse(ref.removeprefix("ipfs://").removeprefix("/ipfs/"))
     except errors.BadCid:
         return [_named(services, ref)]
-    records = pinning.run(catalog.find_removed, cid=cid) or pinning.run(catalog.find_cid, cid)
+    records = replicated_catalog.run(catalog.find_removed, cid=cid) or replicated_catalog.run(catalog.find_cid, cid)
     if not records:
         raise errors.NotFound(f"{cid} was not pinned, or the record of its removal has expired")
     return records
 
 
 def _named(services: Services, ref: str) -> Pin:
-    pinning, catalog = services.pinning, services.pinning.catalog
+    replicated_catalog, catalog = services.replicated_catalog, services.replicated_catalog.catalog
     if ref.startswith("sha256:"):
         digest = ref.removeprefix("sha256:").lower()
-        live, removed = pinning.run(catalog.find_sha256, digest), pinning.run(catalog.find_removed, sha256=digest)
+        live, removed = (
+            replicated_catalog.run(catalog.find_sha256, digest),
+            replicated_catalog.run(catalog.find_removed, sha256=digest),
+        )
     else:
-        removed = pinning.run(catalog.find_removed, name=ref)
-        if kept := versions.newest_kept(removed, pinning.now_ms() / 1000 - services.config.storage.gc_grace):
+        removed = replicated_catalog.run(catalog.find_removed, name=ref)
+        if kept := versions.newest_kept(removed, replicated_catalog.now_ms() / 1000 - services.config.storage.gc_grace):
             return kept
-        live = pinning.run(catalog.find_name, ref)
+        live = replicated_catalog.run(catalog.find_name, ref)
     last = max([*removed[:1], *([live] if live else [])], key=lambda pin: pin.stamp, default=None)
     if last is None:
         raise errors.NotFound(f"{ref!r}: no such removed pin; give its name, CID or sha256:HEX")

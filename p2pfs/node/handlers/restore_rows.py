@@ -117,7 +117,7 @@ class Restorer:
                 return restore.plan_removal(table, item.conflict, seq)
             return restore.plan_write(table, item.row, self._policy)
 
-        return self._services.keeping.read(lambda reader: [plan(reader, item) for item in items])
+        return self._services.raft_node.read(lambda reader: [plan(reader, item) for item in items])
 
     def _write(self, items: list[Item]) -> None:
         """Make one attempt to write each item. The items must have distinct keys."""

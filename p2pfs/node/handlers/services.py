@@ -59,10 +59,10 @@ class Services:
     cluster: Cluster
     gossip: Gossip
     clock: ClusterClock
-    pinning: ReplicatedCatalog
+    replicated_catalog: ReplicatedCatalog
     anti_entropy: AntiEntropy
     ledger: ReplicatedLedger
-    keeping: RaftNode
+    raft_node: RaftNode
     raft_cluster: RaftCluster
     proposer: Proposer
     fetcher: Fetcher
@@ -74,6 +74,6 @@ class Services:
     traffic: TrafficLog
     invitations: Invitations
     doors: GatewayProcesses
-    s3_door: GatewayProcesses
+    s3_gateway: GatewayProcesses
     running: dict[Session, Running] = field(default_factory=dict)
     """The transfers in progress, for TRANSFERS."""

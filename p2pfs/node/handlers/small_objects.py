@@ -30,7 +30,7 @@ def write(services: Services, session: Session, line: Line) -> None:
     contents = [data for _, data in wanted if data is not None]
     if len(contents) < len(wanted) or any(len(data) > wire.MAX_SMALL for data in contents):
         raise errors.ProtocolError(f"WRITE is for contents of up to {wire.MAX_SMALL} bytes")
-    services.pinning.check_room()
+    services.replicated_catalog.check_space()
     services.raft_cluster.need()
     answers: list[dict[str, Any]] = []
     named: list[tuple[dict[str, Any], Change]] = []
@@ -87,7 +87,7 @@ def objects(services: Services, session: Session, line: Line) -> None:
     if len(places) > MAX_OBJECTS:
         raise errors.TooBig(f"{len(places)} objects were requested; the limit is {MAX_OBJECTS} per request")
     services.proposer.refresh()
-    there = services.keeping.read(lambda reader: reader.rows_at(place for place, _ in places))
+    there = services.raft_node.read(lambda reader: reader.rows_at(place for place, _ in places))
     rows = [there.get(place) for place, _ in places]
     cids: list[CID | None] = []
     for row, (_, is_read) in zip(rows, places, strict=True):

@@ -20,7 +20,7 @@ from p2pfs.store.meta.catalog import Counts
 from p2pfs.units import format_size
 from p2pfs.version import VERSION
 
-EXPLAIN_AT_ONCE = 512
+EXPLAIN_BATCH_SIZE = 512
 LOW_SHARE = 0.1
 """A node counts as nearly full when less than this fraction of its space is free."""
 
@@ -38,7 +38,7 @@ class Summary:
         self._lost = 0
         self._silent: set[str] = set()
         cluster = services.cluster
-        pins = services.pinning.run(services.pinning.catalog.find_cid, root)
+        pins = services.replicated_catalog.run(services.replicated_catalog.catalog.find_cid, root)
         self._replicas = max((pin.replicas for pin in pins), default=services.config.cluster.replicas)
         # Dead members count until they are forgotten, as in the audit's figures.
         self._wanted = max(1, min(self._replicas, sum(not member.drains for member in cluster.members())))
@@ -48,7 +48,7 @@ class Summary:
         batch: list[Visit] = []
         for visit in self._services.reader.walk(self._root):
             batch.append(visit)
-            if len(batch) == EXPLAIN_AT_ONCE:
+            if len(batch) == EXPLAIN_BATCH_SIZE:
                 yield from self._batch(batch)
                 batch = []
         if batch:
@@ -122,7 +122,7 @@ def status(services: Services) -> dict[str, Any]:
     members = cluster.members()
     usage = services.local.usage()
     free = services.local.run(services.local.store.free_bytes)
-    counts = services.pinning.run(services.pinning.catalog.counts)
+    counts = services.replicated_catalog.run(services.replicated_catalog.catalog.counts)
     found = overview(services)
     ledger = found.ledger and found.ledger._asdict() | {"nodes": [node._asdict() for node in found.ledger.nodes]}
     return {
@@ -209,7 +209,8 @@ def refresh_gauges(services: Services) -> None:
     metrics.STORED_BLOCKS.set(usage.blocks)
     metrics.STORED_BYTES.set(usage.bytes)
     metrics.DISK_FAILS.set(bool(me.fault))
-    metrics.KEEPERS_LACK.set(bool(services.raft_cluster.trouble))
+    for gauge in (metrics.RAFT_UNAVAILABLE, metrics.KEEPERS_LACK):
+        gauge.set(bool(services.raft_cluster.trouble))
     suspects = {member.id for member in members if member.state == "suspect"}
     metrics.REPLICAS_POSSIBLE.set(
         _possible(services, find_shortage(members, suspects, services.config.cluster.replicas))

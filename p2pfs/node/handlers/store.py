@@ -99,7 +99,7 @@ def store(services: Services, session: Session, line: Line) -> None:
     options = read_options(session.body(), store_expiry.OPTIONS)
     store_expiry.check(services, rights_of(session, options), options)
     session.title = options.get("name", "")
-    services.pinning.check_room()
+    services.replicated_catalog.check_space()
     ingest = new_ingest(services, options)
     with running(session, ingest):
         paced = services.paced_buffers.of(session.whose)
@@ -127,14 +127,26 @@ def store(services: Services, session: Session, line: Line) -> None:
 def new_pin(services: Services, link: Link, blocks: int, options: dict[str, Any], sha256: str | None) -> Pin:
     """Return the pin record for a root. `make_pins` sets its timestamp."""
     return Pin(
-        cid=link.cid, name=options.get("name", ""), size=link.size, sha256=sha256,
-        replicas=options.get("replicas", services.config.cluster.replicas), blocks=blocks,
-        created=_created(services, options.get("name", "")), stamp=0, origin=services.cluster.id, removed=False,
-        expires=services.pinning.time_ms() + int(1000 * options["expires_s"]) if "expires_s" in options else None,
+        cid=link.cid,
+        name=options.get("name", ""),
+        size=link.size,
+        sha256=sha256,
+        replicas=options.get("replicas", services.config.cluster.replicas),
+        blocks=blocks,
+        created=_created(services, options.get("name", "")),
+        stamp=0,
+        origin=services.cluster.id,
+        removed=False,
+        expires=services.replicated_catalog.time_ms() + int(1000 * options["expires_s"])
+        if "expires_s" in options
+        else None,
     )
 
 
 def _created(services: Services, name: str) -> int:
     """Return the current time, but later than the previous version (of the same second, or a slightly fast clock)."""
-    now, last = services.clock.stamp_ms() // 1000, services.pinning.run(services.pinning.catalog.find_name, name)
+    now, last = (
+        services.clock.stamp_ms() // 1000,
+        services.replicated_catalog.run(services.replicated_catalog.catalog.find_name, name),
+    )
     return now if last is None or last.created >= now + CLOCKS_DIFFER_S else max(now, last.created + 1)

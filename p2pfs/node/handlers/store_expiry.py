@@ -66,5 +66,5 @@ def _older_members(services: Services) -> str:
 
 def keep(services: Services, name: str, count: int) -> None:
     """Remove all but the newest `count` versions of a name."""
-    older = islice(versions.live(services.pinning, name), count, None)
-    versions.bury(services.pinning, list(older), services.cluster.id)
+    older = islice(versions.live(services.replicated_catalog, name), count, None)
+    versions.bury(services.replicated_catalog, list(older), services.cluster.id)

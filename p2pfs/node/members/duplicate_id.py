@@ -11,7 +11,7 @@ from p2pfs.node.members.cluster import Cluster
 
 log = logging.getLogger(__name__)
 
-AT_ONCE = 4
+CONCURRENT_CHECKS = 4
 """Maximum number of concurrent checks."""
 
 
@@ -32,7 +32,7 @@ class DuplicateIdCheck:
         me = self._cluster.membership.me
         for row in rows:
             is_news = row.id == me.id and row.addresses != me.addresses and row.addresses not in self._looking
-            if is_news and len(self._looking) < AT_ONCE:
+            if is_news and len(self._looking) < CONCURRENT_CHECKS:
                 self._looking.add(row.addresses)
                 self._group.spawn("identity", self._look, row.addresses)
 

@@ -55,12 +55,12 @@ class Gossip:
         self._on_change = on_change
         self._on_revoke = on_revoke
         self._group = green.Group("gossip")
-        self._doubles = DuplicateIdCheck(cluster, self._group, on_clash)
-        self._seeking = SeedDiscovery(cluster, seeds, self.say_all, self.hear_all)
+        self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_clash)
+        self._seed_discovery = SeedDiscovery(cluster, seeds, self.say_all, self.hear_all)
         self._meetings = green.Group("meetings")
         self._exchanging = green.Semaphore(1)
         self._ahead_logged = -math.inf
-        self._telling = MemberChangeLog()
+        self._change_log = MemberChangeLog()
         self._due = math.inf
         """When the next tick is due."""
 
@@ -69,13 +69,13 @@ class Gossip:
         self._group.loop("tick", self._tick)
         self._group.loop("probe", self._probe_next)
         self._group.loop("meet", self._meet)
-        self._group.loop("seeds", self._seeking.seek)
+        self._group.loop("seeds", self._seed_discovery.seek)
 
     def renew_seeds(self, seeds: tuple[str, ...]) -> None:
         """Replace the configured seeds, and contact them immediately."""
         self.cluster.seeks_others = bool(seeds)
-        self._seeking.renew(seeds)
-        self._group.spawn("new-seeds", self._seeking.seek)
+        self._seed_discovery.renew(seeds)
+        self._group.spawn("new-seeds", self._seed_discovery.seek)
 
     def stop(self) -> None:
         """Stop without announcing it, because a restarting node has not left. The others notice by probing."""
@@ -110,7 +110,7 @@ class Gossip:
 
     def _merge(self, rows: list[Member], sender_id: str) -> None:
         rows = self._of_our_time(rows, sender_id)
-        self._doubles.watch(rows)
+        self._duplicate_check.watch(rows)
         for row in rows:
             if row.id == sender_id and self.cluster.membership.get(sender_id) is None:
                 placement.prepare(sender_id)  # one by one, so that many new members do not stall the event loop
@@ -202,7 +202,7 @@ class Gossip:
             self.cluster.on_change()  # Placement may be the same, but its replicas are no longer counted as missing.
         self._on_change(changes)
         for change in changes:
-            self._telling.tell(change)
+            self._change_log.tell(change)
             if not change.member.is_reachable:
                 self.cluster.peers.drop(change.member.id)
 
@@ -225,7 +225,7 @@ class Gossip:
 
     def _meet(self) -> float:
         while len(self._meetings) < MEETINGS:
-            target = self.cluster.membership.next_stranger(time.monotonic())
+            target = self.cluster.membership.next_unauthenticated(time.monotonic())
             if target is None:
                 break
             self._meetings.spawn(target.name, self._meet_one, target)

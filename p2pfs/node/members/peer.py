@@ -45,10 +45,10 @@ until a block transfer succeeds.
 AVOID_MAX_S = 60.0
 TROUBLE_S = 60.0
 """How long a member's last error is shown to operators."""
-LOST_MOST = 3
+MAX_LOST_HEDGES = 3
 """A member that loses this many hedged reads in a row is considered hung."""
 HAVE_BATCH = 1024
-PUTS_AT_ONCE = 3
+MAX_PUTS_IN_FLIGHT = 3
 """Batches of small blocks in flight to one member: one is checked with HAVE, one is sent, and one is synced."""
 ASK_S = 300.0
 """How long a queued request waits while no other one is answered; enough for one batch on a slow link."""
@@ -64,18 +64,18 @@ class Peer:
         self.borrowing = ReverseConnections()
         self.window = Window()
         """The number of blocks in flight, sized from the round-trip time of the probes."""
-        self._lanes = {
+        self._pools = {
             "probe": ConnectionPool(lambda: self._open(HANDSHAKE_S), LANES["probe"]),
             "catalog": ConnectionPool(self._open, LANES["catalog"]),
             "ledger": ConnectionPool(self._open, LANES["ledger"]),
             "learn": ConnectionPool(self._open, LANES["learn"]),
-            "bulk": ConnectionPool(self._open, peer_window.MOST, lambda: self.window.size),
+            "bulk": ConnectionPool(self._open, peer_window.MAX_WINDOW, lambda: self.window.size),
         }
         self._renewals: Batcher[CID, bool] = Batcher(
             group, f"have-{member.name}", lambda cids: self.have("renew", cids), HAVE_BATCH
         )
         self._small_puts: Batcher[SmallBlock, int | None] = Batcher(
-            group, f"puts-{member.name}", self.put_lacking, block_batch.BYTES, PUTS_AT_ONCE,
+            group, f"puts-{member.name}", self.put_lacking, block_batch.BYTES, MAX_PUTS_IN_FLIGHT,
             weigh=lambda block: block_batch.weight(len(block[1])),
         )
         self.answer_s = 0.01
@@ -126,7 +126,7 @@ class Peer:
 
     def is_connected(self, lane: str) -> bool:
         """Report whether the lane has an open connection."""
-        return self._lanes[lane].is_open
+        return self._pools[lane].is_open
 
     def read_clock(self, lane: str = "catalog", wait_s: float = 10.0) -> None:
         """Refresh `clock_ahead_s`, which gets stale because connections stay open for days. Raises like `call`."""
@@ -168,7 +168,7 @@ class Peer:
                     raise _Stale(str(error)) from None
                 raise
 
-        return self._lanes[lane].use(use_it, wait_s, is_fresh)
+        return self._pools[lane].use(use_it, wait_s, is_fresh)
 
     @property
     def is_avoided(self) -> bool:
@@ -229,7 +229,7 @@ class Peer:
         return outcomes
 
     def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
-        """Fetch up to `block_batch.MOST` small blocks, unverified. Missing ones are omitted."""
+        """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` small blocks, unverified. Missing ones are omitted."""
         body = block_batch.pack_cids(cids)
         answer = self._move(
             metrics.BLOCKS_FETCHED, len(cids), lambda it: it.request("GETS", body=body, first_byte_s=BULK_ANSWER_S)
@@ -246,7 +246,7 @@ class Peer:
     def lost_to_a_hedge(self) -> None:
         """Record that the peer was tried first but lost a hedged read. Only repeated losses make it avoided."""
         self._lost += 1
-        if self._lost >= LOST_MOST:
+        if self._lost >= MAX_LOST_HEDGES:
             self.avoid(f"sent none of the last {self._lost} blocks in time")
 
     def accuse(self, what: str) -> None:
@@ -300,12 +300,12 @@ class Peer:
 
     def retire(self) -> None:
         """Force re-authentication: no connection that is open now is used for another call."""
-        for lane in self._lanes.values():
+        for lane in self._pools.values():
             lane.retire()
 
     def sever(self) -> None:
         """Close every connection, which fails the calls in progress."""
-        for lane in self._lanes.values():
+        for lane in self._pools.values():
             lane.sever()
 
 

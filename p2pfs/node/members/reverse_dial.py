@@ -20,9 +20,9 @@ from p2pfs.net.stream import Stream
 
 log = logging.getLogger(__name__)
 
-LEND_S = 30.0
+OFFER_S = 30.0
 """How long an offered connection waits to be taken before the offer is repeated."""
-LENT_MOST = 32
+MAX_REVERSE = 32
 """Maximum number of reverse connections to one member; enough to fill its connection pools."""
 DIAL_S = 600.0
 """How often a node that uses reverse connections retries dialing directly."""
@@ -63,7 +63,7 @@ class ReverseConnections:
     @property
     def is_usual(self) -> bool:
         """Whether the member has offered connections recently, so that this is the usual way to reach it."""
-        return time.monotonic() < self._offered_at + 2 * LEND_S
+        return time.monotonic() < self._offered_at + 2 * OFFER_S
 
     def has_to_dial(self) -> bool:
         """Report whether to dial directly. With reverse connections that is rare, because a failure takes seconds."""
@@ -77,7 +77,7 @@ class ReverseConnections:
         """Record that a direct dial succeeded, so that reverse connections are no longer needed."""
         self._offered_at = -math.inf
 
-    def offer(self, turn: Callable[[], Stream], wait_s: float = LEND_S) -> bool:
+    def offer(self, turn: Callable[[], Stream], wait_s: float = OFFER_S) -> bool:
         """Offer a connection and block until it is closed. Returns False if it was not taken within `wait_s`.
 
         `turn` swaps the roles, so that this node can send requests on it.
@@ -139,7 +139,7 @@ class ReverseDialer:
     def _look(self) -> float:
         for member in self._wanted():
             is_due = time.monotonic() >= self._not_before.get(member.id, 0.0)
-            if member.id not in self._offering and self._lent[member.id] < LENT_MOST and is_due:
+            if member.id not in self._offering and self._lent[member.id] < MAX_REVERSE and is_due:
                 self._offering.add(member.id)
                 self._group.spawn(f"lend-{member.name}", self._lend, member)
         return LOOK_S
@@ -148,7 +148,7 @@ class ReverseDialer:
         try:
             connection = self._dial(member)
             try:
-                while not wire.parse_json(connection.request("LEND", first_byte_s=2 * LEND_S), dict).get("is_taken"):
+                while not wire.parse_json(connection.request("LEND", first_byte_s=2 * OFFER_S), dict).get("is_taken"):
                     if member.id not in {it.id for it in self._wanted()}:
                         connection.close()
                         return

@@ -38,7 +38,7 @@ HAND_OVER_S = 5.0
 """How long a draining node may spend at shutdown on checking that other members have its pins."""
 BUCKET_BYTES = 32 * 1024 * 1024
 """Size limit of a BUCKET response: a few 100,000 records, while a catalog of two million has 8,000 per partition."""
-LEFT_OUT_MOST = 10_000
+MAX_REJECTED = 10_000
 """A sync aborts after the full catalog has rejected this many records: the next sync would only send them again."""
 ALL_PAST = 2**63
 """A cutoff later than every tombstone. A catalog with no space for a tombstone does not have its pin either."""
@@ -50,20 +50,22 @@ _DIGEST = re.compile(rb"[0-9a-f]{32}")
 class AntiEntropy:
     """Syncs this node's catalog with those of the other members, and records when each was last in sync."""
 
-    def __init__(self, pinning: ReplicatedCatalog, cluster: Cluster, folder: Path, sync_interval_s: float) -> None:
+    def __init__(
+        self, replicated_catalog: ReplicatedCatalog, cluster: Cluster, folder: Path, sync_interval_s: float
+    ) -> None:
         """Pins that a sync drops are saved to a file in `folder`."""
-        self.pinning = pinning
-        self._catalog = pinning.catalog
+        self.replicated_catalog = replicated_catalog
+        self._catalog = replicated_catalog.catalog
         self._cluster = cluster
         self._folder = folder
         self._sync_interval_s = sync_interval_s
-        self.levels = Watermarks(pinning, cluster.id)
+        self.levels = Watermarks(replicated_catalog, cluster.id)
         self._soon: set[str] = set()
         self._wake = green.Event()
         self._group = green.Group("levelling")
         self._catching_up: dict[str, green.Greenlet] = {}
         self._questions: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
-        pinning.on_begin_anew = self._begin_anew
+        replicated_catalog.on_begin_anew = self._begin_anew
 
     def start(self) -> None:
         """Start the periodic sync."""
@@ -161,7 +163,7 @@ class AntiEntropy:
         end = time.monotonic() + COMPARE_S
         try:
             theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS"))).buckets
-            ours = self.pinning.run(self._catalog.digests).buckets
+            ours = self.replicated_catalog.run(self._catalog.digests).buckets
             for number in range(pins.BUCKETS):
                 if theirs[number] != ours[number]:
                     here, there = self._differences(peer, number, end)
@@ -189,12 +191,12 @@ class AntiEntropy:
         either side rejects a record, the sync runs to the end and then raises NoSpace or Refused. It is not an error if
         a full catalog rejects tombstones older than `past_ms` for pins that it never had.
         """
-        end, begin_ms, id = time.monotonic() + COMPARE_S, self.pinning.now_ms(), peer.member.id
+        end, begin_ms, id = time.monotonic() + COMPARE_S, self.replicated_catalog.now_ms(), peer.member.id
         quarantined = self._catalog.quarantined
         peer.read_clock()
         told = self._ask_seen(peer)  # first, so that the digests below cover everything the peer has seen
         theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS")))
-        ours = self.pinning.run(self._catalog.digests)
+        ours = self.replicated_catalog.run(self._catalog.digests)
         our_sight, their_sight = self.levels.sights(id, told)
         given_up: list[Pin] = []
         is_level = True
@@ -205,8 +207,8 @@ class AntiEntropy:
                 raise errors.DeadlinePassed(
                     f"syncing catalog partition {number} of {pins.BUCKETS} after {COMPARE_S:g} s"
                 )
-            if self._catalog.left_out - left_out > LEFT_OUT_MOST:
-                raise errors.NoSpace(f"{self.pinning.full_text()} on this node")
+            if self._catalog.left_out - left_out > MAX_REJECTED:
+                raise errors.NoSpace(f"{self.replicated_catalog.full_text()} on this node")
             if theirs.buckets[number] == ours.buckets[number]:
                 continue
             here, there = self._differences(peer, number, end)
@@ -235,7 +237,7 @@ class AntiEntropy:
 
     def _differences(self, peer: Peer, number: int, end: float) -> tuple[list[Pin], list[Pin]]:
         """Return a partition's records that only this node has, and those only the peer has. Times out at `end`."""
-        ours = b"".join(self.pinning.run(self._catalog.bucket_digests, number))
+        ours = b"".join(self.replicated_catalog.run(self._catalog.bucket_digests, number))
         there: list[Pin] = []
 
         def use(connection: Connection) -> bytes:
@@ -245,20 +247,20 @@ class AntiEntropy:
                 left -= len(part)
                 if left < 0:
                     raise errors.TooBig(f"over {BUCKET_BYTES} bytes of records in catalog partition {number}")
-                there.extend(self.pinning.read(part))
+                there.extend(self.replicated_catalog.read(part))
             return answer.result
 
         # Without an overall deadline, a peer could send timely parts forever.
         with green.deadline(max(0.0, end - time.monotonic()), f"syncing catalog partition {number} of {pins.BUCKETS}"):
             alone = pins.split_digests(peer.call("catalog", use))
-        return self.pinning.run(self._catalog.pick, number, alone), there
+        return self.replicated_catalog.run(self._catalog.pick, number, alone), there
 
     def _take_in(self, records: list[Pin], id: str, past_ms: int) -> errors.P2pfsError | None:
         """Merge a member's records. Returns the error if some were rejected."""
-        is_ahead = any(map(self.pinning.is_refused, records))
-        self.pinning.take_in(records, id)
-        if self.pinning.without_room(records, past_ms):
-            return errors.NoSpace(f"{self.pinning.full_text()} on this node")
+        is_ahead = any(map(self.replicated_catalog.is_refused, records))
+        self.replicated_catalog.take_in(records, id)
+        if self.replicated_catalog.without_room(records, past_ms):
+            return errors.NoSpace(f"{self.replicated_catalog.full_text()} on this node")
         return errors.Refused(AHEAD) if is_ahead else None
 
     @staticmethod
@@ -279,8 +281,8 @@ class AntiEntropy:
 
     def _give_up(self, name: str, records: list[Pin]) -> None:
         """Remove pins that were removed elsewhere while this node was down, saving them to a file for the operator."""
-        path = self._folder / f"catalog-dropped-{self.pinning.now_ms()}.jsonl"
-        self.pinning.run(write_snapshot, path, records, len(records))
+        path = self._folder / f"catalog-dropped-{self.replicated_catalog.now_ms()}.jsonl"
+        self.replicated_catalog.run(write_snapshot, path, records, len(records))
         log.warning(
             "%d pins were removed while this node was down, and their tombstones have "
             "expired: %s does not have them, so they are removed here too; they are written "
@@ -288,7 +290,7 @@ class AntiEntropy:
         )
         # Use the smallest later stamp, so that a pin that was written again in the meantime wins.
         ours = self._cluster.id
-        self.pinning.merge([
+        self.replicated_catalog.merge([
             pin._replace(removed=True, stamp=pin.stamp + 1, origin=ours, expires=None) for pin in records
         ])
 
@@ -298,14 +300,14 @@ class AntiEntropy:
         Nothing is purged while a member is absent or a sync fails, because that member may have missed the removal.
         Nothing is purged without a confirmed time either.
         """
-        until_ms = pins.horizon_ms(self.pinning.clock.confirmed_ms() or 0, life_s)
-        oldest = self.pinning.run(self._catalog.oldest_removed)
+        until_ms = pins.horizon_ms(self.replicated_catalog.clock.confirmed_ms() or 0, life_s)
+        oldest = self.replicated_catalog.run(self._catalog.oldest_removed)
         if oldest is None or not pins.is_past(oldest, until_ms) or self._cluster.absent():
             return 0
         if missed := self.compare_all(ALL_PAST):
             log.info("keeping old tombstones: the catalog could not be compared with %s", ", ".join(missed))
             return 0
-        gone = self.pinning.run(self._catalog.purge, until_ms)
+        gone = self.replicated_catalog.run(self._catalog.purge, until_ms)
         log.info("purged %d old tombstones", gone)
         return gone
 

@@ -186,7 +186,7 @@ class ReplicatedCatalog:
         """Return the error message for a full catalog."""
         return f"the catalog is full with {self.catalog.max_records} records; see [storage] max_pins"
 
-    def check_room(self) -> None:
+    def check_space(self) -> None:
         """Raise NoSpace if the catalog is full or its disk has failed. Call it before storing blocks for a new pin."""
         if fault := self._cluster.membership.me.fault:
             raise errors.NoSpace(

@@ -28,30 +28,30 @@ CHANGE_BYTES = 128 * 1024
 class LedgerReports:
     """The worker that records conflicts. Until it is done, `is_pending` blocks garbage collection on all nodes."""
 
-    def __init__(self, keeping: RaftNode, proposer: Proposer, checks: LedgerChecks) -> None:
-        self._keeping = keeping
+    def __init__(self, raft_node: RaftNode, proposer: Proposer, checks: LedgerChecks) -> None:
+        self._raft_node = raft_node
         self._proposer = proposer
         self._checks = checks
-        self._superseded = ledger_recovery.superseded(keeping.path)
-        self._beginnings = keeping.beginnings
+        self._superseded = ledger_recovery.superseded(raft_node.path)
+        self._beginnings = raft_node.beginnings
         """The ledger's generation at the last scan for superseded files."""
 
     def start(self) -> None:
         """Start the worker in the Raft node's greenlet group."""
-        self._keeping.group.loop("report", self._step)
+        self._raft_node.group.loop("report", self._step)
 
     @property
     def is_pending(self) -> bool:
         """Whether this node may have changes, or may have lost changes, that no ledger row records yet."""
-        keeping = self._keeping
-        return bool(self._superseded) or keeping.ledger.is_partial or self._beginnings != keeping.beginnings
+        raft_node = self._raft_node
+        return bool(self._superseded) or raft_node.ledger.is_partial or self._beginnings != raft_node.beginnings
 
     def _step(self) -> float:
-        keeping = self._keeping
-        if (beginnings := keeping.beginnings) != self._beginnings:
-            self._superseded = self._checks.run(lambda: ledger_recovery.superseded(keeping.path))
+        raft_node = self._raft_node
+        if (beginnings := raft_node.beginnings) != self._beginnings:
+            self._superseded = self._checks.run(lambda: ledger_recovery.superseded(raft_node.path))
             self._beginnings = beginnings
-        if keeping.is_whole and keeping.keeper.leader:
+        if raft_node.is_whole and raft_node.keeper.leader:
             with contextlib.suppress(errors.Unreachable):  # no leader for now
                 while self._superseded:
                     self._keep_conflicts(self._superseded[0])
@@ -59,16 +59,16 @@ class LedgerReports:
         return LOOK_S
 
     def _keep_conflicts(self, path: Path) -> None:
-        keeping, beginnings, kept = self._keeping, self._keeping.beginnings, 0
+        raft_node, beginnings, kept = self._raft_node, self._raft_node.beginnings, 0
         self._proposer.sync()
-        level, lacks_rows = keeping.level, bool(self._proposer.loss)
+        level, lacks_rows = raft_node.level, bool(self._proposer.loss)
         with contextlib.closing(self._checks.run(lambda: Superseded(path, level, lacks_rows))) as old:
             rows = old.candidates()
             while batch := self._checks.run(lambda: list(islice(rows, BATCH_ROWS))):
-                found = keeping.read(lambda reader, batch=batch: list(_conflicts(reader, old, batch)))  # type: ignore[misc]
+                found = raft_node.read(lambda reader, batch=batch: list(_conflicts(reader, old, batch)))  # type: ignore[misc]
                 self._submit(found)
                 kept += len(found)
-            if beginnings != keeping.beginnings:
+            if beginnings != raft_node.beginnings:
                 raise errors.Unready("the ledger was replaced again meanwhile")
             self._checks.run(old.remove)
         if kept:

@@ -36,7 +36,11 @@ class GcRoots:
     """Reads the roots from the catalog and the ledger, for use from greenlets."""
 
     def __init__(
-        self, pinning: ReplicatedCatalog, keeping: RaftNode, refresh: Callable[[], None], replicas: Callable[[], int],
+        self,
+        replicated_catalog: ReplicatedCatalog,
+        raft_node: RaftNode,
+        refresh: Callable[[], None],
+        replicas: Callable[[], int],
         check_complete: Callable[[], None] = lambda: None,
     ) -> None:
         """`refresh` brings the local ledger up to date with all members. `check_complete` verifies that `written`
@@ -44,23 +48,26 @@ class GcRoots:
 
         `replicas` returns the cluster's setting. Objects follow it, however few members existed when they were written.
         """
-        self.pinning = pinning
+        self.replicated_catalog = replicated_catalog
         self.refresh = refresh
         self.check_complete = check_complete
-        self._keeping = keeping
+        self._raft_node = raft_node
         self._replicas = replicas
 
     def on_change(self, tell: Callable[[list[Pin]], None]) -> None:
         """Register a callback for added and removed roots. It is called on the hub and must not block."""
-        self.pinning.on_change = tell
-        self._keeping.on_change = lambda changed: tell([
+        self.replicated_catalog.on_change = tell
+        self._raft_node.on_change = lambda changed: tell([
             *pins_of(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
         ])
 
     @property
     def count(self) -> int:
         """The approximate number of roots."""
-        return self.pinning.run(self.pinning.catalog.counts).live + self._keeping.read_any(lambda it: it.kept()).rows
+        return (
+            self.replicated_catalog.run(self.replicated_catalog.catalog.counts).live
+            + self._raft_node.read_any(lambda it: it.kept()).rows
+        )
 
     def live(self, most: int) -> Iterator[list[Pin]]:
         """Yield all live roots, in pages of about `most`."""
@@ -70,38 +77,38 @@ class GcRoots:
     def pinned(self, most: int) -> Iterator[list[Pin]]:
         """Yield the catalog's live pins, in pages."""
         after = None
-        while page := self.pinning.run(self.pinning.catalog.pins, after, most):
+        while page := self.replicated_catalog.run(self.replicated_catalog.catalog.pins, after, most):
             yield page
             after = page[-1]
 
     def written(self, after: int, up_to: int, most: int) -> Iterator[Written]:
         """Yield the ledger rows that remain from the changes in this range, oldest first."""
-        while rows := self._keeping.read_any(methodcaller("written", after, up_to, most)):
+        while rows := self._raft_node.read_any(methodcaller("written", after, up_to, most)):
             after = rows[-1].seq
             yield Written(list(pins_of(rows, self._replicas())), len(rows), after)
 
     def count_written(self, after: int, up_to: int) -> int:
         """Return the number of rows that `written` would read."""
-        return self._keeping.read_any(lambda it: it.count_written(after, up_to))
+        return self._raft_node.read_any(lambda it: it.count_written(after, up_to))
 
     @property
     def whole_up_to(self) -> int:
         """Up to this change, the rows from `written` can only shrink, as long as `basis` stays the same."""
-        return self._keeping.whole_up_to
+        return self._raft_node.whole_up_to
 
     @property
     def basis(self) -> object:
         """A value that changes whenever the same sequence numbers may stand for different roots or replica counts."""
-        return self._keeping.beginnings, self._replicas()
+        return self._raft_node.beginnings, self._replicas()
 
     def removed(self, since_ms: int, most: int) -> Iterator[list[Pin]]:
         """Yield the roots that were removed since `since_ms`, as tombstones."""
         after = None
-        while page := self.pinning.run(self.pinning.catalog.removed_since, since_ms, after, most):
+        while page := self.replicated_catalog.run(self.replicated_catalog.catalog.removed_since, since_ms, after, most):
             yield page
             after = page[-1]
         last = ""
-        while some := self._keeping.read_any(methodcaller("dropped", since_ms, last, most)):
+        while some := self._raft_node.read_any(methodcaller("dropped", since_ms, last, most)):
             yield list(map(dropped_pin, some))
             last = some[-1].cid
 

@@ -35,20 +35,20 @@ WITNESSES = 3
 class LedgerChecks:
     """Verifies the file daily, maintains its backup journal and disk reserve, and compares digests with voters."""
 
-    def __init__(self, keeping: RaftNode) -> None:
+    def __init__(self, raft_node: RaftNode) -> None:
         self.copy_error = ""
         """The reason why the journal is not up to date, if any."""
-        self._keeping = keeping
+        self._raft_node = raft_node
         self._thread = green.NativePool("ledger-checks", 1)
         self._lock = green.Semaphore(1)
         self._is_stopping = False
         self._verified_at = time.monotonic()
-        keeping.is_verification_due = keeping.path.stat().st_size > SMALL_BYTES  # small files are verified on open
+        raft_node.is_verification_due = raft_node.path.stat().st_size > SMALL_BYTES  # small files are verified on open
 
     def start(self) -> None:
         """Start the periodic checks in the Raft node's greenlet group."""
-        self._keeping.group.loop("maintain", self._maintain)
-        self._keeping.group.loop("compare", self._compare, first_s=COMPARE_S)
+        self._raft_node.group.loop("maintain", self._maintain)
+        self._raft_node.group.loop("compare", self._compare, first_s=COMPARE_S)
 
     def abort(self) -> None:
         """Abort long reads. Call it before stopping the greenlets that wait for them."""
@@ -67,7 +67,7 @@ class LedgerChecks:
     def verify(self) -> None:
         """Verify the whole file and rewrite its journal. If it is damaged, starts a rebuild and raises Unready."""
         self._read_from_disk(LedgerReader.verify)
-        self._verified_at, self._keeping.is_verification_due = time.monotonic(), False
+        self._verified_at, self._raft_node.is_verification_due = time.monotonic(), False
         self._rewrite_copy()
 
     def check_complete(self) -> None:
@@ -84,34 +84,34 @@ class LedgerChecks:
                 reader.abort_when(lambda: self._is_stopping)
                 return job(reader)
 
-        path = self._keeping.path
-        return self._keeping.guarded(lambda: self.run(read))
+        path = self._raft_node.path
+        return self._raft_node.guarded(lambda: self.run(read))
 
     def _maintain(self) -> float:
-        keeping, ledger = self._keeping, self._keeping.ledger
-        if not keeping.level.voters or keeping.cluster.takes_nothing:
+        raft_node, ledger = self._raft_node, self._raft_node.ledger
+        if not raft_node.level.voters or raft_node.cluster.takes_nothing:
             return MAINTAIN_S
         with contextlib.suppress(errors.Unready, errors.Interrupted):  # ledger being replaced, or node stopping
-            keeping.run(ledger.reserve.refill)
-            keeping.is_disk_full = keeping.run(ledger.reserve.is_needed)
-            if keeping.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
+            raft_node.run(ledger.reserve.refill)
+            raft_node.is_disk_full = raft_node.run(ledger.reserve.is_needed)
+            if raft_node.is_verification_due or time.monotonic() > self._verified_at + VERIFY_S:
                 self.verify()
-            elif keeping.run(lambda: ledger.journal.is_due):
+            elif raft_node.run(lambda: ledger.journal.is_due):
                 self._rewrite_copy()
         return MAINTAIN_S
 
     def _rewrite_copy(self) -> None:
         with self._lock:
-            keeping, ledger, clearings = self._keeping, self._keeping.ledger, self._keeping.ledger.clearings
-            if not keeping.level.voters or not keeping.is_whole:
+            raft_node, ledger, clearings = self._raft_node, self._raft_node.ledger, self._raft_node.ledger.clearings
+            if not raft_node.level.voters or not raft_node.is_whole:
                 return
-            if keeping.run(lambda: ledger.reserve.free_bytes() < 2 * ledger.path.stat().st_size):
+            if raft_node.run(lambda: ledger.reserve.free_bytes() < 2 * ledger.path.stat().st_size):
                 self.copy_error = "" if ledger.journal.is_open else "the disk has no free space for it"
                 return
             draft = self._read_from_disk(ledger.journal.draft)
             with draft.file:
-                if ledger is keeping.ledger:
-                    keeping.run(ledger.install_journal, draft, clearings)
+                if ledger is raft_node.ledger:
+                    raft_node.run(ledger.install_journal, draft, clearings)
             self.copy_error = ""
 
     # --- the other replicas --------------------------------------------------------------------------
@@ -123,8 +123,8 @@ class LedgerChecks:
 
     def compare_digests(self) -> None:
         """Refetch the ledger if it differs from the majority of voters or, without a majority, from the leader."""
-        keeping, keeper, level = self._keeping, self._keeping.keeper, self._keeping.level
-        mine = keeping.digest_at(level.seq)
+        raft_node, keeper, level = self._raft_node, self._raft_node.keeper, self._raft_node.level
+        mine = raft_node.digest_at(level.seq)
         if mine is None or not keeper.leader:
             return
         voters = keeper.voters
@@ -135,21 +135,21 @@ class LedgerChecks:
         } | ({keeper.id: mine} if keeper.id in voters else {})
         found = list(digests.values())
         agreed = next((it for it in found if 2 * found.count(it) > len(voters)), digests.get(keeper.leader, mine))
-        if agreed != mine and keeper is keeping.keeper:
+        if agreed != mine and keeper is raft_node.keeper:
             log.error("this node's ledger differs from that of the other nodes after change %d", level.seq)
-            keeping.refetch()
+            raft_node.refetch()
 
     def _look_for_other_leaders(self) -> None:
         """Detect a second leader: after a restore, two disjoint groups of voters may never exchange a Raft message."""
-        keeping, keeper = self._keeping, self._keeping.keeper
+        raft_node, keeper = self._raft_node, self._raft_node.keeper
         if keeper.reading(now_s()) is None:
             return
-        members = [peer.member.id for peer in keeping.cluster.live_peers()]
+        members = [peer.member.id for peer in raft_node.cluster.live_peers()]
         answers = self.ask_all(random.sample(members, min(len(members), WITNESSES)), {})
         leaders = {member_of(str(answer.get("leader"))) for answer in answers.values()}
         for answer in self.ask_all(leaders, {}).values():
             if answer.get("level") is not None:
-                keeping.note(keeper.meet(now_s(), level_from_wire(answer["level"])))
+                raft_node.note(keeper.meet(now_s(), level_from_wire(answer["level"])))
 
     def ask_all(self, members: Iterable[str], request: Fields, wait_s: float = ASK_S) -> dict[str, Fields]:
         """Send RAFT to the live `members`. Returns the timely responses by member, with `{}` for an older version."""
@@ -164,7 +164,7 @@ class LedgerChecks:
 
         wanted, group = set(members), green.Group("ledger-questions")
         try:
-            for peer in self._keeping.cluster.live_peers():
+            for peer in self._raft_node.cluster.live_peers():
                 if peer.member.id in wanted:
                     group.spawn(peer.member.name, ask, peer)
             group.join(wait_s)

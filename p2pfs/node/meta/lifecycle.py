@@ -44,11 +44,11 @@ class LifecycleWorker:
     """Periodically applies the lifecycle rules of each bucket."""
 
     def __init__(
-        self, keeping: RaftNode, proposer: Proposer, grace_s: Callable[[], float],
+        self, raft_node: RaftNode, proposer: Proposer, grace_s: Callable[[], float],
         confirmed_ms: Callable[[], int | None],
     ) -> None:
         """`grace_s` returns how long removed content is retained."""
-        self._keeping = keeping
+        self._raft_node = raft_node
         self._proposer = proposer
         self._grace_s = grace_s
         self._confirmed_ms = confirmed_ms
@@ -58,11 +58,11 @@ class LifecycleWorker:
 
     def start(self) -> None:
         """Start the worker in the Raft node's greenlet group."""
-        self._keeping.group.loop("expire", self._tick, first_s=TICK_S)
+        self._raft_node.group.loop("expire", self._tick, first_s=TICK_S)
 
     def _tick(self) -> float:
-        keeping, now_ms = self._keeping, self._confirmed_ms()
-        is_leader = keeping.keeper.is_leader
+        raft_node, now_ms = self._raft_node, self._confirmed_ms()
+        is_leader = raft_node.keeper.is_leader
         state = (is_leader, None if now_ms is None else now_ms // DAY_MS)
         if state == self._looked_as and time.monotonic() < self._looked_at + LOOK_S:
             return TICK_S
@@ -70,8 +70,8 @@ class LifecycleWorker:
         try:
             if is_leader:
                 self.expire()
-            if keeping.keeper.voters and now_ms is not None:
-                keeping.run(keeping.ledger.forget, now_ms, int(self._grace_s() * 1000), GONE_DAYS)
+            if raft_node.keeper.voters and now_ms is not None:
+                raft_node.run(raft_node.ledger.forget, now_ms, int(self._grace_s() * 1000), GONE_DAYS)
         except (errors.Unreachable, errors.NoSpace) as error:
             log.info("lifecycle expiry continues in the next pass: %s", error)
         return TICK_S
@@ -79,7 +79,7 @@ class LifecycleWorker:
     def expire(self) -> int:
         """Remove what has expired in all buckets, and the uploads of deleted buckets. Returns the number of rows."""
         self._proposer.refresh()
-        gone = orphaned_uploads.remove_all_orphans(self._keeping, self._proposer)
+        gone = orphaned_uploads.remove_all_orphans(self._raft_node, self._proposer)
         for bucket in self._rows(BUCKET, ""):
             if (now_ms := self._confirmed_ms()) is None:
                 break
@@ -136,7 +136,7 @@ class LifecycleWorker:
         name = bucket.place.key
         found = self._below(VERSION, name, rule["prefix"])
         for key, older in itertools.groupby(found, lambda row: row.place.key):
-            yield self._keeping.read(lambda it, key=key: it.row(RowKey(OBJECT, name, key))), older  # type: ignore[misc]
+            yield self._raft_node.read(lambda it, key=key: it.row(RowKey(OBJECT, name, key))), older  # type: ignore[misc]
 
     def _drop(self, bucket: Row, row: Row) -> int:
         self._proposer.change(Change(((row.place, None),), ((row.place, row.seq), (bucket.place, bucket.seq))))
@@ -172,6 +172,6 @@ class LifecycleWorker:
 
     def _between(self, kind: str, bucket: str, first: str, end: str | None = None) -> Iterator[Row]:
         place = RowKey(kind, bucket, first, -(2**63))
-        while page := self._keeping.read(lambda it, place=place: it.after(place, PAGE, end)):  # type: ignore[misc]
+        while page := self._raft_node.read(lambda it, place=place: it.after(place, PAGE, end)):  # type: ignore[misc]
             yield from page
             place = page[-1].place

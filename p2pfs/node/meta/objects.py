@@ -21,9 +21,9 @@ _FIRST = -(2**63)
 class Objects:
     """Access to buckets. Reads see every acknowledged write, and raise Unready if this node cannot guarantee that."""
 
-    def __init__(self, keeping: RaftNode, proposer: Proposer, stamp_ms: Callable[[], int]) -> None:
+    def __init__(self, raft_node: RaftNode, proposer: Proposer, stamp_ms: Callable[[], int]) -> None:
         """`stamp_ms` returns the time to record in rows."""
-        self._keeping = keeping
+        self._raft_node = raft_node
         self._proposer = proposer
         self._stamp_ms = stamp_ms
 
@@ -49,7 +49,7 @@ class Objects:
         self._proposer.refresh()
         for row in self._after(RowKey(BUCKET)):
             name = row.place.key
-            kinds = [self._keeping.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
+            kinds = [self._raft_node.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
             yield {
                 "name": name, "objects": kinds[0].rows, "bytes": sum(it.bytes for it in kinds),
                 "created": buckets.value_of(row)["at"] / 1000,
@@ -64,12 +64,12 @@ class Objects:
         yield from self._after(RowKey(OBJECT, name, prefix), buckets.after_prefix(prefix))
 
     def _after(self, place: RowKey, until: str | None = None) -> Iterator[Row]:
-        while rows := self._keeping.read(lambda it, place=place: it.after(place, PAGE, until)):  # type: ignore[misc]
+        while rows := self._raft_node.read(lambda it, place=place: it.after(place, PAGE, until)):  # type: ignore[misc]
             yield from rows
             place = rows[-1].place
 
     def _row(self, place: RowKey) -> Row | None:
-        return self._keeping.read(lambda it: it.row(place))
+        return self._raft_node.read(lambda it: it.row(place))
 
     # --- changes -------------------------------------------------------------------------------------
 

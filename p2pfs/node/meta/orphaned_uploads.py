@@ -18,40 +18,40 @@ KINDS = (UPLOAD, PART)
 PAGE = 500
 
 
-def apply(keeping: RaftNode, proposer: Proposer, change: Change) -> Outcome:
+def apply(raft_node: RaftNode, proposer: Proposer, change: Change) -> Outcome:
     """Like `Proposer.change`, but creating or deleting a bucket also removes the uploads left under its name."""
     place, value = change.rows[0] if len(change.rows) == 1 else (RowKey(""), None)
     if place.kind != BUCKET:
         return proposer.change(change)
     if (place, ABSENT) in change.seen:
-        return _create(keeping, proposer, change, place.key)
+        return _create(raft_node, proposer, change, place.key)
     outcome = proposer.change(change)
     if value is None and not isinstance(outcome, RowKey):
         try:
-            remove_orphans(keeping, proposer, place.key)
+            remove_orphans(raft_node, proposer, place.key)
         except errors.P2pfsError as error:
             log.info("the uploads of the deleted bucket %s are removed later: %s", place.key, error)
     return outcome
 
 
-def _create(keeping: RaftNode, proposer: Proposer, change: Change, bucket: str) -> Outcome:
+def _create(raft_node: RaftNode, proposer: Proposer, change: Change, bucket: str) -> Outcome:
     guarded = change._replace(empty=(*change.empty, *((kind, bucket) for kind in KINDS)))
     outcome = proposer.change(guarded)
     while isinstance(outcome, RowKey) and outcome.kind in KINDS:
-        if not remove_orphans(keeping, proposer, bucket):
+        if not remove_orphans(raft_node, proposer, bucket):
             return proposer.change(change)  # another writer was first, or a lost bucket row is being restored
         outcome = proposer.change(guarded)
     return outcome
 
 
-def remove_all_orphans(keeping: RaftNode, proposer: Proposer) -> int:
+def remove_all_orphans(raft_node: RaftNode, proposer: Proposer) -> int:
     """Remove the uploads of all deleted buckets, left by a crash or an older version. Returns the number of rows."""
-    names = {bucket for kind, bucket in keeping.read(lambda it: it.groups()) if kind in KINDS}
-    gone = [name for name in sorted(names) if keeping.read(methodcaller("row", RowKey(BUCKET, "", name))) is None]
-    return sum(remove_orphans(keeping, proposer, name) for name in gone)
+    names = {bucket for kind, bucket in raft_node.read(lambda it: it.groups()) if kind in KINDS}
+    gone = [name for name in sorted(names) if raft_node.read(methodcaller("row", RowKey(BUCKET, "", name))) is None]
+    return sum(remove_orphans(raft_node, proposer, name) for name in gone)
 
 
-def remove_orphans(keeping: RaftNode, proposer: Proposer, bucket: str) -> int:
+def remove_orphans(raft_node: RaftNode, proposer: Proposer, bucket: str) -> int:
     """Remove the uploads and parts of a bucket, provided that it does not exist. Returns the number of rows.
 
     A bucket that still has objects was never deleted: its row was lost, and nothing is removed.
@@ -61,7 +61,7 @@ def remove_orphans(keeping: RaftNode, proposer: Proposer, bucket: str) -> int:
     count = 0
     for kind in KINDS:
         after = RowKey(kind, bucket, "", -(2**63))
-        while page := keeping.read(methodcaller("after", after, PAGE)):
+        while page := raft_node.read(methodcaller("after", after, PAGE)):
             if isinstance(proposer.change(Change(tuple((row.place, None) for row in page), absent, empty)), RowKey):
                 return count
             count, after = count + len(page), page[-1].place

@@ -49,18 +49,18 @@ Outcome = int | RowKey
 class Proposer:
     """Submits ledger changes and provides the read barrier. Safe for concurrent use by greenlets."""
 
-    def __init__(self, keeping: RaftNode, find: Callable[[], bool], trouble: Callable[[], str]) -> None:
+    def __init__(self, raft_node: RaftNode, find: Callable[[], bool], trouble: Callable[[], str]) -> None:
         """`find` asks the other members whether a ledger exists. `trouble` returns why there is no leader, if known."""
         self.leader_is_silent = green.Event()
-        self._keeping = keeping
+        self._raft_node = raft_node
         self._find = find
         self._trouble = trouble
         self._waiting: dict[LogEntry, tuple[green.Event, list[bool]]] = {}
         """This leader's pending proposals, and whether each was committed."""
         self._proposed = Position(0, 0)
         """This node's last proposal. It may still be in flight after its caller has timed out."""
-        keeping.on_apply = self._applied
-        group = keeping.group
+        raft_node.on_apply = self._applied
+        group = raft_node.group
         self._decisions: Batcher[list[Change], list[Outcome]] = Batcher(
             group, "decide", self._decide, BATCH_BYTES, weigh=_weight_of_all
         )
@@ -96,16 +96,16 @@ class Proposer:
 
     def sync(self) -> None:
         """Like `refresh`, for repairs: it also works while buckets are closed."""
-        if not self._keeping.keeper.voters and not self._find():
+        if not self._raft_node.keeper.voters and not self._find():
             return
         seq = self._questions.ask(None, LEADER_S + COMMIT_S)
-        if not self._keeping.wait_for(seq, FRESH_S):
+        if not self._raft_node.wait_for(seq, FRESH_S):
             raise errors.Unready("this node's ledger replica lags behind; try again, or ask another node")
 
     @property
     def loss(self) -> str:
         """Why buckets are closed, or empty. After a loss any response could be wrong, especially `no such key`."""
-        nodes = {value_of(row).get("node", "a node") for row in self._keeping.ledger.alerts.incidents}
+        nodes = {value_of(row).get("node", "a node") for row in self._raft_node.ledger.alerts.incidents}
         return loss_text(nodes) if nodes else ""
 
     def _check_open(self) -> None:
@@ -145,10 +145,10 @@ class Proposer:
 
     def _catch_up(self, leader: Peer) -> int:
         """Ask the leader for the read index. The response includes the missing log entries if they are few."""
-        after = self._keeping.level.seq
+        after = self._raft_node.level.seq
         seq, recent = parse_newest(self._call(leader, lambda it: it.request("NEWEST", after)))
-        self._keeping.learn(RaftEvent(recent))
-        if after > seq or (recent and self._keeping.keeper.contradicts(recent)):
+        self._raft_node.learn(RaftEvent(recent))
+        if after > seq or (recent and self._raft_node.keeper.contradicts(recent)):
             raise errors.Unready(f"this node has changes that its leader, {leader.member.name}, does not")
         return seq
 
@@ -159,10 +159,10 @@ class Proposer:
         def is_wanted() -> bool:
             if time.monotonic() > begin + SILENT_S:
                 self.leader_is_silent.set()
-            return member_of(self._keeping.keeper.leader) == leader.member.id or may_answer()
+            return member_of(self._raft_node.keeper.leader) == leader.member.id or may_answer()
 
         try:
-            return call_while(self._keeping.group, is_wanted, lambda: leader.call("ledger", ask))
+            return call_while(self._raft_node.group, is_wanted, lambda: leader.call("ledger", ask))
         except Abandoned:
             if time.monotonic() > begin + SILENT_S:  # or the same request would wait for it again, for its blocks
                 leader.avoid("did not answer as the Raft leader")
@@ -174,13 +174,13 @@ class Proposer:
         """Call `here` on the leader, or else `there` with the leader. Retries after `again`, which must be safe."""
         begin = hopeful_at = time.monotonic()
         while True:
-            keeper = self._keeping.keeper
+            keeper = self._raft_node.keeper
             why = "an election is under way" if keeper.voters else "there is no ledger yet"
             try:
                 if keeper.is_leader:
                     return here()
                 if keeper.leader:
-                    return there(self._keeping.cluster.peer(member_of(keeper.leader)))
+                    return there(self._raft_node.cluster.peer(member_of(keeper.leader)))
             except (again, errors.NotFound) as error:
                 why = str(error)
             now, trouble = time.monotonic(), self._trouble()
@@ -194,14 +194,14 @@ class Proposer:
 
     def newest(self) -> int:
         """Return the read index. Raises Unready unless this node leads and has heard from a majority recently."""
-        seq = self._keeping.keeper.reading(now_s())
+        seq = self._raft_node.keeper.reading(now_s())
         if seq is None:
             raise errors.Unready("this node is not the leader, or has not heard from a majority lately")
         return seq
 
     def newest_and_news(self, after: int) -> bytes:
         """Return the response to NEWEST for a replica that has all changes up to `after`."""
-        return format_newest(self.newest(), self._keeping.keeper.recent(after))
+        return format_newest(self.newest(), self._raft_node.keeper.recent(after))
 
     def decide(self, changes: list[Change]) -> list[Outcome]:
         """Commit changes in order. Raises Unready if this node is not the leader, in which case nothing changed."""
@@ -209,19 +209,19 @@ class Proposer:
 
     def _decide(self, parts: list[list[Change]]) -> list[list[Outcome]]:
         """Commit one batch. Batches run serially, so each is checked against a table that has all earlier ones."""
-        keeping, keeper, term = self._keeping, self._keeping.keeper, self._keeping.keeper.term
+        raft_node, keeper, term = self._raft_node, self._raft_node.keeper, self._raft_node.keeper.term
         before = self._proposed.seq if self._proposed.term == term else 0
-        if not keeping.wait_for(max(self.newest(), before), COMMIT_S):
+        if not raft_node.wait_for(max(self.newest(), before), COMMIT_S):
             raise errors.Unready("the previous change is not committed: voters do not answer, or a disk is slow")
         changes = [change for part in parts for change in part]
-        rows, refused = keeping.run(keeping.ledger.decide, changes, keeper.level.seq + 1)
-        if keeper is not keeping.keeper or keeper.term != term:
+        rows, refused = raft_node.run(raft_node.ledger.decide, changes, keeper.level.seq + 1)
+        if keeper is not raft_node.keeper or keeper.term != term:
             raise errors.Unready("the leader changed")
         seq = self._enter(command(rows)) if rows else 0
         return _divided([seq if place is None else place for place in refused], parts)
 
     def _enter(self, body: bytes) -> int:
-        keeper = self._keeping.keeper
+        keeper = self._raft_node.keeper
         try:
             step = keeper.propose(now_s(), [body])
         except NotLeader:
@@ -230,10 +230,10 @@ class Proposer:
         entry = next(entry for entry in step.write.entries if entry.body is body)
         self._proposed = entry.position
         done, happened = self._waiting[entry] = green.Event(), []
-        self._keeping.note(step)
+        self._raft_node.note(step)
         try:
             if not done.wait(COMMIT_S):
-                why = self._keeping.write_error or self._trouble() or "too few voters answered in time"
+                why = self._raft_node.write_error or self._trouble() or "too few voters answered in time"
                 raise errors.Unreachable(f"{why}; the change may or may not have been applied")
         finally:
             del self._waiting[entry]

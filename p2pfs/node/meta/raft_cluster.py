@@ -40,26 +40,26 @@ _LEARNED = "learn"
 class RaftCluster:
     """Runs the learner and voter selection loops in the background. `need` bootstraps a ledger on demand."""
 
-    def __init__(self, keeping: RaftNode, out_after_s: float) -> None:
+    def __init__(self, raft_node: RaftNode, out_after_s: float) -> None:
         self.may_start_over = False
         """Whether the operator lets this node lead although it has lost both the ledger and the list of voters."""
-        self._keeping = keeping
+        self._raft_node = raft_node
         self._out_after_s = out_after_s
-        self._bootstrap = Bootstrap(keeping.cluster.id)
+        self._bootstrap = Bootstrap(raft_node.cluster.id)
         self._lock = green.Semaphore(1)
         self._wake = green.Event()
         self._copies: dict[str, str] = {}
         """The ledger id that each member last reported. Voters need not report it: see `_copy_of`."""
         self._copies_changed = green.Event()
-        self._voters = keeping.keeper.voters
+        self._voters = raft_node.keeper.voters
         """The voters at the last review."""
         self._last = RaftEvent()
         """The last response to LEARN."""
 
     def start(self) -> None:
         """Start catching up from other nodes, and selecting voters while this node is the leader."""
-        self._keeping.group.loop("learn", self._learn)
-        self._keeping.group.loop("seat", self._seat)
+        self._raft_node.group.loop("learn", self._learn)
+        self._raft_node.group.loop("seat", self._seat)
 
     # --- catching up ---------------------------------------------------------------------------------
 
@@ -72,8 +72,8 @@ class RaftCluster:
 
     def _learn_now(self) -> float:
         """Fetch changes from a peer if necessary. Returns the seconds until the next attempt."""
-        keeping, keeper = self._keeping, self._keeping.keeper
-        if keeper.voters and not keeper.has_to_learn and not keeping.lags:
+        raft_node, keeper = self._raft_node, self._raft_node.keeper
+        if keeper.voters and not keeper.has_to_learn and not raft_node.lags:
             return 1.0
         pause_s = SEARCH_S if keeper.voters else LOOK_S
         peer = self._teacher()
@@ -81,66 +81,68 @@ class RaftCluster:
             return pause_s
         had = keeper.level
         # Long-poll only the leader, and only after it has checked this node's history.
-        waits = bool(self._last.leader_term) and member_of(self._last.sender) == peer.member.id and keeping.is_whole
+        waits = bool(self._last.leader_term) and member_of(self._last.sender) == peer.member.id and raft_node.is_whole
         try:
             self.learn_from(peer, waits)
         except errors.P2pfsError as error:  # the peer runs an older version or is stopping; another one will do
             log.debug("cannot catch up from %s: %s", peer.member.name, error)
             self._last = RaftEvent()
             return pause_s
-        return 0.0 if keeping.keeper.level != had else pause_s
+        return 0.0 if raft_node.keeper.level != had else pause_s
 
     def _teacher(self) -> Peer | None:
         """Pick a peer to learn from: the leader, which has changes first, or else a random one."""
-        peers = {peer.member.id: peer for peer in self._keeping.cluster.live_peers()}
-        leader = member_of(self._keeping.lags or self._keeping.keeper.leader or self._last.leader)
+        peers = {peer.member.id: peer for peer in self._raft_node.cluster.live_peers()}
+        leader = member_of(self._raft_node.lags or self._raft_node.keeper.leader or self._last.leader)
         if leader in peers:
             return peers[leader]
         return random.choice(list(peers.values())) if peers else None
 
     def learn_from(self, peer: Peer, waits: bool = False) -> None:
         """Fetch and apply the log entries or snapshot chunk that this node is missing. Raises P2pfsError."""
-        keeping, keeper = self._keeping, self._keeping.keeper
+        raft_node, keeper = self._raft_node, self._raft_node.keeper
         level = keeper.level
-        is_from_nothing = level.patched > 0 and keeping.run(lambda: keeping.ledger.is_from_nothing)
+        is_from_nothing = level.patched > 0 and raft_node.run(lambda: raft_node.ledger.is_from_nothing)
         request = wire.dump_json({
-            "after": level.has, "term": level.term, "keeper": keeping.id, "is_from_nothing": is_from_nothing,
+            "after": level.has, "term": level.term, "keeper": raft_node.id, "is_from_nothing": is_from_nothing,
             "waits": waits, "level": level._replace(terms=()) if waits or keeper.is_partial else level,
         })
         leader, earliest = keeper.leader, math.inf if level.patched else time.monotonic() + ANSWER_S
         news = parse_news(call_while(
-            keeping.group, lambda: time.monotonic() < earliest or (keeper.leader == leader and not keeper.is_halted),
+            raft_node.group, lambda: time.monotonic() < earliest or (keeper.leader == leader and not keeper.is_halted),
             lambda: peer.call(_LEARNED, lambda it: it.request("LEARN", body=request, first_byte_s=2 * NEWS_WAIT_S)),
         ))
-        if keeper is not keeping.keeper:
+        if keeper is not raft_node.keeper:
             return  # the ledger was replaced during the request
         if member_of(news.sender) == peer.member.id:
             self._note_copy(news.sender)
-        self._last, keeping.lags = news._replace(rows=()), ""
-        keeping.learn(news)
+        self._last, raft_node.lags = news._replace(rows=()), ""
+        raft_node.learn(news)
         self.note_leader(news.leader)
 
     def note_leader(self, leader: str) -> None:
         """Adopt the leader that another node reports. A voter ignores this and relies on the leader's own messages."""
-        keeper = self._keeping.keeper
+        keeper = self._raft_node.keeper
         is_told = keeper.id in keeper.voters and not keeper.level.patched
         if not (is_told or keeper.is_leader or keeper.is_halted):
-            keeper.leader = "" if member_of(leader) == self._keeping.cluster.id else leader
+            keeper.leader = "" if member_of(leader) == self._raft_node.cluster.id else leader
 
     def teach(self, member: str, request: dict[str, Any]) -> bytes:
         """Return the response to LEARN, by which a member requests the changes that it is missing."""
-        keeping = self._keeping
+        raft_node = self._raft_node
         after, keeper, term = map(request.get, ("after", "keeper", "term"))
         if type(after) is not int or not isinstance(keeper, str) or member_of(keeper) != member:
             raise errors.ProtocolError("LEARN requires the change to start after, and the holder of the replica")
         self._note_copy(keeper)
         level = level_from_wire(request["level"]) if "level" in request else AppliedState()
-        keeping.note(keeping.keeper.hear_of(now_s(), level.position))
-        keeping.note(keeping.keeper.meet(now_s(), level, is_leader=False))
-        is_older = type(term) is int and era_of(term) < era_of(keeping.level.term)  # respond at once to an older epoch
-        waits = keeping.keeper.voters and not is_older and request.get("waits") is not False
+        raft_node.note(raft_node.keeper.hear_of(now_s(), level.position))
+        raft_node.note(raft_node.keeper.meet(now_s(), level, is_leader=False))
+        is_older = type(term) is int and era_of(term) < era_of(
+            raft_node.level.term
+        )  # respond at once to an older epoch
+        waits = raft_node.keeper.voters and not is_older and request.get("waits") is not False
         is_from_nothing = request.get("is_from_nothing") is True
-        return format_news(keeping.news(after, NEWS_WAIT_S if waits else 0.0, is_from_nothing, bool(level.patched)))
+        return format_news(raft_node.news(after, NEWS_WAIT_S if waits else 0.0, is_from_nothing, bool(level.patched)))
 
     def _note_copy(self, voter: str) -> None:
         if self._copy_of(member_of(voter)) != voter:
@@ -151,28 +153,28 @@ class RaftCluster:
 
     def _seat(self) -> float:
         """On the leader, change the voters if necessary, one change at a time."""
-        keeping = self._keeping
+        raft_node = self._raft_node
         self._copies_changed.clear()
         self._note_voters()
         self._note_losses()
-        if keeping.keeper.is_leader:
-            voters = next_voters(keeping.keeper.voters, self._candidates(), self._out_after_s)
-            if voters != keeping.keeper.voters:
-                keeping.note(keeping.keeper.seat(now_s(), voters))
-        is_settled = len(keeping.keeper.voters) > 2 and keeping.keeper.leader and not keeping.keeper.lost
+        if raft_node.keeper.is_leader:
+            voters = next_voters(raft_node.keeper.voters, self._candidates(), self._out_after_s)
+            if voters != raft_node.keeper.voters:
+                raft_node.note(raft_node.keeper.seat(now_s(), voters))
+        is_settled = len(raft_node.keeper.voters) > 2 and raft_node.keeper.leader and not raft_node.keeper.lost
         self._copies_changed.wait(LOOK_S if is_settled else 1.0)
         return 0.0
 
     def _note_voters(self) -> None:
         """Forget the ledger ids that new voters reported earlier. Their voter ids are authoritative."""
-        keeping = self._keeping
-        for keeper in set(keeping.keeper.voters).difference(self._voters):
+        raft_node = self._raft_node
+        for keeper in set(raft_node.keeper.voters).difference(self._voters):
             self._copies.pop(member_of(keeper), None)
-        self._voters = keeping.keeper.voters
+        self._voters = raft_node.keeper.voters
 
     def _note_losses(self) -> None:
         """Inform Raft which voters are permanently lost. They may be a majority."""
-        keeper, cluster = self._keeping.keeper, self._keeping.cluster
+        keeper, cluster = self._raft_node.keeper, self._raft_node.cluster
 
         def is_lost(voter: str) -> bool:
             member = member_of(voter)
@@ -188,22 +190,22 @@ class RaftCluster:
     @property
     def is_all_lost(self) -> bool:
         """Whether this node lost its ledger together with the list of voters."""
-        return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._keeping.keeper.voters)
+        return any(voter.endswith(f"/{UNKNOWN_VOTER}") for voter in self._raft_node.keeper.voters)
 
     def _away(self) -> list[str]:
         """Return the names of unreachable members that were not forgotten, and the ids of unknown voters."""
-        membership = self._keeping.cluster.membership
-        voters = {member_of(it) for it in self._keeping.keeper.voters}
+        membership = self._raft_node.cluster.membership
+        voters = {member_of(it) for it in self._raft_node.keeper.voters}
         return [
-            *(it.name for it in self._keeping.cluster.members() if not it.is_reachable),
+            *(it.name for it in self._raft_node.cluster.members() if not it.is_reachable),
             *sorted(id for id in voters if membership.get(id) is None),
         ]
 
     def _copy_of(self, member: str) -> str:
         """Return the id of a member's ledger, or an empty string if none is known."""
-        if member == self._keeping.cluster.id:
-            return self._keeping.id
-        votes = (keeper for keeper in self._keeping.keeper.voters if member_of(keeper) == member)
+        if member == self._raft_node.cluster.id:
+            return self._raft_node.id
+        votes = (keeper for keeper in self._raft_node.keeper.voters if member_of(keeper) == member)
         return self._copies.get(member) or next(votes, "")
 
     def _candidates(self) -> list[VoterCandidate]:
@@ -213,13 +215,13 @@ class RaftCluster:
                 copy, known.member.zone, now - known.state_since if known.member.state == "dead" else 0.0,
                 known.member.drains,
             )
-            for known in self._keeping.cluster.membership.known() if (copy := self._copy_of(known.member.id))
+            for known in self._raft_node.cluster.membership.known() if (copy := self._copy_of(known.member.id))
         ]
 
     @property
     def trouble(self) -> str:
         """Why buckets can be neither read nor written, as far as this node knows. Empty if nothing is wrong."""
-        keeper, cluster = self._keeping.keeper, self._keeping.cluster
+        keeper, cluster = self._raft_node.keeper, self._raft_node.cluster
         leader = cluster.membership.get(member_of(keeper.leader))
         if not keeper.voters or (leader is not None and leader.is_reachable):
             return ""
@@ -247,13 +249,13 @@ class RaftCluster:
 
     def find(self) -> bool:
         """Ask the members whether a ledger exists. Raises Unready if none is found and a member does not respond."""
-        cluster = self._keeping.cluster
+        cluster = self._raft_node.cluster
         silent = [it.name for it in cluster.members() if it.id != cluster.id]
         for peer in cluster.live_peers():
             with contextlib.suppress(errors.P2pfsError):
                 self.learn_from(peer)
                 silent.remove(peer.member.name)
-            if self._keeping.keeper.voters:
+            if self._raft_node.keeper.voters:
                 self._wake.set()
                 return True
         if silent:
@@ -265,14 +267,14 @@ class RaftCluster:
 
     def need(self) -> None:
         """Ensure that a ledger exists. Raises Unready or Refused if a member that might have one is unreachable."""
-        if not self._keeping.keeper.voters and not self.find():
+        if not self._raft_node.keeper.voters and not self.find():
             self._begin()
 
     def _begin(self) -> None:
         with self._lock:
-            if self._keeping.keeper.voters:
+            if self._raft_node.keeper.voters:
                 return
-            cluster = self._keeping.cluster
+            cluster = self._raft_node.cluster
             if not self._bootstrap.begin(now_s(), (it.id for it in cluster.members())):
                 raise errors.Unready("another node is creating the ledger; try again in a moment")
             try:
@@ -280,7 +282,7 @@ class RaftCluster:
                     for id in sorted(to_ask):
                         if self._ask(id):
                             return
-                self._keeping.begin(founded(self._keeping.id))
+                self._raft_node.begin(founded(self._raft_node.id))
                 log.info("this node is creating the ledger for buckets and objects")
             finally:
                 self._bootstrap.end()
@@ -288,10 +290,10 @@ class RaftCluster:
     def _ask(self, id: str) -> bool:
         """Ask a member to promise not to bootstrap. Returns True if a ledger exists, after starting to fetch it."""
         try:
-            peer = self._keeping.cluster.peer(id)
+            peer = self._raft_node.cluster.peer(id)
             answer = peer.call("ledger", lambda it: it.request("FOUND"), FOUND_S)
         except errors.P2pfsError as error:
-            name = self._keeping.cluster.name_of(id)
+            name = self._raft_node.cluster.name_of(id)
             raise errors.Refused(
                 f"the first bucket or key needs every member once, and {name} does not answer ({error}): bring it "
                 "back, upgrade it, or `p2pfs-cli forget` it"
@@ -307,8 +309,8 @@ class RaftCluster:
 
     def promise(self, founder: str) -> bytes:
         """Return the response to FOUND, by which `founder` announces that it wants to bootstrap the ledger."""
-        members = [it.id for it in self._keeping.cluster.members()]
-        reply = self._bootstrap.be_asked(now_s(), founder, self._keeping.keeper.voters, members)
+        members = [it.id for it in self._raft_node.cluster.members()]
+        reply = self._bootstrap.be_asked(now_s(), founder, self._raft_node.keeper.voters, members)
         self._wake.set()
         return wire.dump_json(reply._asdict())
 

@@ -32,23 +32,23 @@ class ReplicatedLedger:
 
     def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float) -> None:
         self._cluster = cluster
-        self.keeping = RaftNode(data_dir / "ledger.sqlite", cluster)
-        self.raft_cluster = RaftCluster(self.keeping, out_after_s)
-        self.proposer = Proposer(self.keeping, self.raft_cluster.find, self._why_no_leader)
-        self.checks = LedgerChecks(self.keeping)
-        self._reports = LedgerReports(self.keeping, self.proposer, self.checks)
+        self.raft_node = RaftNode(data_dir / "ledger.sqlite", cluster)
+        self.raft_cluster = RaftCluster(self.raft_node, out_after_s)
+        self.proposer = Proposer(self.raft_node, self.raft_cluster.find, self._why_no_leader)
+        self.checks = LedgerChecks(self.raft_node)
+        self._reports = LedgerReports(self.raft_node, self.proposer, self.checks)
 
     def start(self) -> None:
         """Join the Raft group."""
-        for part in (self.keeping, self.raft_cluster, self.checks, self._reports):
+        for part in (self.raft_node, self.raft_cluster, self.checks, self._reports):
             part.start()
-        self.keeping.group.loop("locate", self._locate_leader)
+        self.raft_node.group.loop("locate", self._locate_leader)
 
     def stop(self) -> None:
         """Hand over leadership, and close the files."""
         self.checks.abort()
         try:
-            self.keeping.stop()
+            self.raft_node.stop()
         finally:
             self.checks.close()
 
@@ -56,7 +56,7 @@ class ReplicatedLedger:
         """Find the leader for a learner, which has no election timeout and gets no error from a frozen leader."""
         self.proposer.leader_is_silent.wait()
         self.proposer.leader_is_silent.clear()
-        if self.keeping.id not in (voters := self.keeping.keeper.voters):
+        if self.raft_node.id not in (voters := self.raft_node.keeper.voters):
             for answer in self.checks.ask_all(map(member_of, voters), {}, LOCATE_S).values():
                 if answer.get("level") is not None:
                     self.raft_cluster.note_leader(str(answer.get("voter")))
@@ -66,35 +66,35 @@ class ReplicatedLedger:
 
     def status(self) -> RaftStatus:
         """Return this node's view of the Raft group. Does not block."""
-        keeping, keeper = self.keeping, self.keeping.keeper
-        can_vote = keeping.id in keeper.voters and keeping.is_whole and not keeping.write_error
+        raft_node, keeper = self.raft_node, self.raft_node.keeper
+        can_vote = raft_node.id in keeper.voters and raft_node.is_whole and not raft_node.write_error
         voters, term = tuple(map(member_of, keeper.voters)), max(keeper.term, keeper.level.term)
-        return RaftStatus(member_of(keeper.leader), voters, term, keeping.whole_up_to, can_vote)
+        return RaftStatus(member_of(keeper.leader), voters, term, raft_node.whole_up_to, can_vote)
 
     def problems(self) -> list[Problem]:
         """Return the ledger's health problems. Does not block."""
-        return list(self._problems()) if self.keeping.keeper.voters else []
+        return list(self._problems()) if self.raft_node.keeper.voters else []
 
     def _problems(self) -> Iterator[Problem]:
-        keeping, keeper, name = self.keeping, self.keeping.keeper, self.keeping.name
+        raft_node, keeper, name = self.raft_node, self.raft_node.keeper, self.raft_node.name
         if trouble := self.proposer.loss or self._why_no_leader():
             yield Problem("at-risk", trouble)
-        elif not keeping.is_whole or self._reports.is_pending:
+        elif not raft_node.is_whole or self._reports.is_pending:
             yield Problem("degraded", (
                 f"{name} is rebuilding its replica of the ledger; garbage collection waits for it"
             ))
         elif not keeper.leader:
             yield Problem("degraded", f"{name} knows of no Raft leader; requests to buckets wait for an election")
-        elif keeping.id not in keeper.voters and self._cluster.id in map(member_of, keeper.voters):
+        elif raft_node.id not in keeper.voters and self._cluster.id in map(member_of, keeper.voters):
             yield Problem("degraded", f"{name} was restored or repaired, and does not vote until it has caught up")
-        if count := keeping.ledger.alerts.conflicts:
+        if count := raft_node.ledger.alerts.conflicts:
             yield Problem("degraded", (
                 f"{count:,} acknowledged change{'' if count == 1 else 's'} to buckets came from a history that was "
                 "discarded; see `p2pfs-cli ledger conflicts`, then run `p2pfs-cli ledger restore` or `ledger discard`"
             ))
-        if keeping.write_error:
-            yield Problem("at-risk", f"{name} cannot write its ledger ({keeping.write_error}); check its disk")
-        elif keeping.is_disk_full:
+        if raft_node.write_error:
+            yield Problem("at-risk", f"{name} cannot write its ledger ({raft_node.write_error}); check its disk")
+        elif raft_node.is_disk_full:
             yield Problem("degraded", (
                 f"the disk of {name} is full, and its ledger is using reserved space; free some space"
             ))
@@ -102,25 +102,25 @@ class ReplicatedLedger:
             yield Problem("degraded", f"{name} has no second copy of its ledger: {self.checks.copy_error}")
 
     def _why_no_leader(self) -> str:
-        if self.raft_cluster.is_all_lost and self.keeping.keeper.is_partial and not self.keeping.keeper.leader:
-            return self.raft_cluster.trouble or loss_text([self.keeping.name])
+        if self.raft_cluster.is_all_lost and self.raft_node.keeper.is_partial and not self.raft_node.keeper.leader:
+            return self.raft_cluster.trouble or loss_text([self.raft_node.name])
         return self.raft_cluster.trouble
 
     # --- other members -------------------------------------------------------------------------------
 
     def describe(self, request: dict[str, Any]) -> dict[str, object]:
         """Return the response to a RAFT request, after the leader transfer or sync that it asks for."""
-        keeping, answer = self.keeping, dict[str, object]()
+        raft_node, answer = self.raft_node, dict[str, object]()
         if isinstance(member := request.get("transfer_to"), str):
             self._transfer(member)
         if type(seq := request.get("seq")) is int:
-            keeping.wait_for(seq, ASK_S / 2)
-            answer["digest"] = keeping.digest_at(seq)
+            raft_node.wait_for(seq, ASK_S / 2)
+            answer["digest"] = raft_node.digest_at(seq)
         if request.get("sync"):
             self.proposer.sync()
-        keeper = keeping.keeper
+        keeper = raft_node.keeper
         return answer | {
-            "voter": keeping.id, "leader": keeper.leader, "is_pending": self._reports.is_pending,
+            "voter": raft_node.id, "leader": keeper.leader, "is_pending": self._reports.is_pending,
             "level": None if keeper.reading(now_s()) is None else keeper.level,
         }
 
@@ -136,7 +136,7 @@ class ReplicatedLedger:
         if trouble := self.proposer.loss or self._why_no_leader():
             raise errors.Unready(trouble)
         self.proposer.refresh()
-        if self.keeping.keeper.voters:
+        if self.raft_node.keeper.voters:
             if pending := self._pending_members():
                 raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
             self.proposer.refresh()  # pick up the conflicts that they have just reported
@@ -152,9 +152,9 @@ class ReplicatedLedger:
     def prepare_import(self) -> None:
         """Make sure that there is a ledger to import into, even if the previous one was lost."""
         self.raft_cluster.need()
-        keeping = self.keeping
-        if keeping.level.patched and not keeping.keeper.leader:
-            keeping.make_partial()
+        raft_node = self.raft_node
+        if raft_node.level.patched and not raft_node.keeper.leader:
+            raft_node.make_partial()
         self.raft_cluster.may_start_over = True
         try:
             self.proposer.sync()
@@ -163,7 +163,7 @@ class ReplicatedLedger:
 
     def accept_loss(self) -> bool:
         """Reopen the buckets with the surviving rows and unblock garbage collection. Returns False without a loss."""
-        if not self.keeping.keeper.voters:
+        if not self.raft_node.keeper.voters:
             return False
         self.prepare_import()
         end = time.monotonic() + SYNC_S
@@ -172,7 +172,7 @@ class ReplicatedLedger:
                 raise errors.Unready(f"{', '.join(pending)} may have more of the ledger: start or `forget` it first")
             green.sleep(LOCATE_S)
         self.proposer.sync()
-        incidents = self.keeping.ledger.alerts.incidents
+        incidents = self.raft_node.ledger.alerts.incidents
         if incidents:
             check_quota(self.proposer.submit([Change(tuple((row.place, None) for row in incidents))])[0])
             self.proposer.sync()
@@ -180,7 +180,7 @@ class ReplicatedLedger:
 
     def transfer_leadership(self, member: str = "") -> str:
         """Transfer leadership to `member`, or to the best other voter. Returns the leader. Raises Refused, Unready."""
-        if not self.keeping.keeper.voters:
+        if not self.raft_node.keeper.voters:
             raise errors.Refused("there is no Raft leader: no bucket or access key was ever created")
 
         def ask(leader: Peer) -> str:
@@ -192,7 +192,7 @@ class ReplicatedLedger:
         return self.proposer.with_leader(lambda: self._transfer(member), ask)
 
     def _transfer(self, member: str) -> str:
-        keeping, keeper = self.keeping, self.keeping.keeper
+        raft_node, keeper = self.raft_node, self.raft_node.keeper
         self.proposer.newest()  # raises unless this node leads
         if member == self._cluster.id:
             return member
@@ -201,7 +201,7 @@ class ReplicatedLedger:
         if target is None:
             names = self._cluster.names(map(member_of, voters)) or "none"
             raise errors.Refused(f"only another reachable voter can become the leader; these are: {names}")
-        keeping.note(keeper.transfer(now_s(), target))
+        raft_node.note(keeper.transfer(now_s(), target))
         end = time.monotonic() + TRANSFER_S
         while keeper.leader != target:
             if time.monotonic() > end:

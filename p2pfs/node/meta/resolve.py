@@ -38,10 +38,15 @@ class Resolver:
     """Resolves REFs, including names that so far only other nodes know."""
 
     def __init__(
-        self, pinning: ReplicatedCatalog, fetcher: Fetcher, anti_entropy: AntiEntropy, objects: Objects, grace_s: float
+        self,
+        replicated_catalog: ReplicatedCatalog,
+        fetcher: Fetcher,
+        anti_entropy: AntiEntropy,
+        objects: Objects,
+        grace_s: float,
     ) -> None:
         """`grace_s` is how long after a removal `restore` can undo it."""
-        self._pinning = pinning
+        self._replicated_catalog = replicated_catalog
         self._fetcher = fetcher
         self._anti_entropy = anti_entropy
         self._objects = objects
@@ -59,7 +64,7 @@ class Resolver:
                 return self.pin_without_bucket(ref, error)
             return _found(ref, row)
         try:
-            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
             if begins_with_cid(ref):
                 raise
@@ -68,9 +73,9 @@ class Resolver:
             return _found(ref, found)
         self._anti_entropy.catch_up()
         try:
-            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
-            was_pin = versions.restorable_until(self._pinning, ref, self._grace_s) is not None
+            was_pin = versions.restorable_until(self._replicated_catalog, ref, self._grace_s) is not None
             if not was_pin and self._objects.has_bucket(split_name(ref)[0]):
                 return _found(ref, None)
             raise
@@ -83,12 +88,14 @@ class Resolver:
         if self._objects.has_bucket(split_name(ref)[0]):
             raise error
         with contextlib.suppress(errors.NotFound):
-            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         self._anti_entropy.catch_up()
         try:
-            return resolve(ref, self._pinning, self._fetcher, self._grace_s)
+            return resolve(ref, self._replicated_catalog, self._fetcher, self._grace_s)
         except errors.NotFound:
-            if isinstance(error, errors.NotFound) and _way_back(ref.split("/"), self._pinning, self._grace_s):
+            if isinstance(error, errors.NotFound) and _way_back(
+                ref.split("/"), self._replicated_catalog, self._grace_s
+            ):
                 raise
         raise error
 
@@ -115,7 +122,7 @@ def _found(ref: str, row: Row | None) -> Found:
     return Found(cid, None, (), (cid,), row.place)
 
 
-def resolve(ref: str, pinning: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> Found:
+def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> Found:
     """Resolve `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (the newest pin of that name).
 
     Raises NotFound, which explains how to undo a removal within the last `grace_s`. Also raises UsageError, and any
@@ -124,40 +131,40 @@ def resolve(ref: str, pinning: ReplicatedCatalog, fetcher: Fetcher, grace_s: flo
     if not ref:
         raise errors.UsageError("an empty REF; give a CID, a pin's name, sha256:HEX or CID/path")
     if ref.startswith("sha256:"):
-        return _by_sha256(ref.removeprefix("sha256:").lower(), pinning)
+        return _by_sha256(ref.removeprefix("sha256:").lower(), replicated_catalog)
     head, *rest = ref.removeprefix("ipfs://").removeprefix("/ipfs/").split("/")
     try:
         # CIDs take precedence over names, so that a CID always means the content that it is the hash of.
         cid = CID.parse(head)
     except errors.BadCid as error:
-        named = pinning.run(pinning.catalog.find_name, ref)
+        named = replicated_catalog.run(replicated_catalog.catalog.find_name, ref)
         if named:
             return Found(named.cid, named, (), (named.cid,))
-        cid, rest = _by_name_and_path(ref, pinning, grace_s, error)
+        cid, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
     path = tuple(part.encode("utf-8", "surrogateescape") for part in rest if part)
     trail = tuple(dag.trail(fetcher.branch, cid, path))
     return Found(trail[-1], None, path, trail)
 
 
 def _by_name_and_path(
-    ref: str, pinning: ReplicatedCatalog, grace_s: float, error: errors.BadCid
+    ref: str, replicated_catalog: ReplicatedCatalog, grace_s: float, error: errors.BadCid
 ) -> tuple[CID, list[str]]:
     # Names may contain slashes, so the longest pinned name wins.
     parts = ref.split("/")
     for count in range(len(parts) - 1, 0, -1):
-        pin = pinning.run(pinning.catalog.find_name, "/".join(parts[:count]))
+        pin = replicated_catalog.run(replicated_catalog.catalog.find_name, "/".join(parts[:count]))
         if pin:
             return pin.cid, parts[count:]
-    if way_back := _way_back(parts, pinning, grace_s):
+    if way_back := _way_back(parts, replicated_catalog, grace_s):
         raise errors.NotFound(f"{ref!r}: no pin has this name any more; {way_back}")
     raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
 
 
-def _way_back(parts: list[str], pinning: ReplicatedCatalog, grace_s: float) -> str | None:
+def _way_back(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:
     """Return a hint on how to restore the removed pin that had this name or a prefix of this path, if any."""
     for count in range(len(parts), 0, -1):
         name = "/".join(parts[:count])
-        until_s = versions.restorable_until(pinning, name, grace_s)
+        until_s = versions.restorable_until(replicated_catalog, name, grace_s)
         if until_s is not None:
             # Use UTC, because one node may serve users in several time zones.
             date = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(until_s))
@@ -165,10 +172,10 @@ def _way_back(parts: list[str], pinning: ReplicatedCatalog, grace_s: float) -> s
     return None
 
 
-def _by_sha256(digest: str, pinning: ReplicatedCatalog) -> Found:
+def _by_sha256(digest: str, replicated_catalog: ReplicatedCatalog) -> Found:
     if len(digest) != 64 or set(digest) - set("0123456789abcdef"):
         raise errors.UsageError(f"sha256:{digest[:80]}: expected 64 hex digits, as sha256sum prints them")
-    pin = pinning.run(pinning.catalog.find_sha256, digest)
+    pin = replicated_catalog.run(replicated_catalog.catalog.find_sha256, digest)
     if pin is None:
         raise errors.NotFound(f"no pinned file has the SHA-256 {digest}")
     return Found(pin.cid, pin, (), (pin.cid,))

@@ -11,10 +11,10 @@ from p2pfs.node.meta.catalog import ReplicatedCatalog
 PAGE = 1000
 
 
-def live(pinning: ReplicatedCatalog, name: str) -> Iterator[Pin]:
+def live(replicated_catalog: ReplicatedCatalog, name: str) -> Iterator[Pin]:
     """Yield the live versions of a name, newest first."""
     after = None
-    while page := pinning.run(pinning.catalog.named, name, after, PAGE):
+    while page := replicated_catalog.run(replicated_catalog.catalog.named, name, after, PAGE):
         yield from page
         after = page[-1]
 
@@ -26,15 +26,15 @@ def check_pattern(pattern: str) -> str:
     return pattern
 
 
-def names_like(pinning: ReplicatedCatalog, pattern: str) -> Iterator[str]:
+def names_like(replicated_catalog: ReplicatedCatalog, pattern: str) -> Iterator[str]:
     """Yield the names that match a shell pattern, in which a slash is an ordinary character. Raises UsageError."""
     check_pattern(pattern)
-    found, after = pinning.run(pinning.catalog.look, None, PAGE, pattern)
+    found, after = replicated_catalog.run(replicated_catalog.catalog.look, None, PAGE, pattern)
     while True:
         yield from (pin.name for pin, _ in found if pin.name)
         if after is None:
             return
-        found, after = pinning.run(pinning.catalog.look, after, PAGE, pattern)
+        found, after = replicated_catalog.run(replicated_catalog.catalog.look, after, PAGE, pattern)
 
 
 def newest_kept(removed: Iterable[Pin], since_s: float) -> Pin | None:
@@ -42,26 +42,28 @@ def newest_kept(removed: Iterable[Pin], since_s: float) -> Pin | None:
     return max((pin for pin in removed if pin.removed_ms >= since_s * 1000), key=_age, default=None)
 
 
-def restorable_until(pinning: ReplicatedCatalog, name: str, grace_s: float) -> float | None:
+def restorable_until(replicated_catalog: ReplicatedCatalog, name: str, grace_s: float) -> float | None:
     """Return the Unix time until which `restore` can bring back a version of the name, or None if it cannot."""
-    last = pinning.run(pinning.catalog.removed_since, pinning.now_ms() - int(grace_s * 1000), None, 1, name)
+    last = replicated_catalog.run(
+        replicated_catalog.catalog.removed_since, replicated_catalog.now_ms() - int(grace_s * 1000), None, 1, name
+    )
     return last[0].removed_ms / 1000 + grace_s if name and last else None
 
 
-def bury(pinning: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
+def bury(replicated_catalog: ReplicatedCatalog, pins: Sequence[Pin], origin: str) -> None:
     """Publish tombstones for `pins`, which are given newest first. `origin` is this node's id.
 
     The oldest is removed first, so that the name resolves to its newest version until the end, and `restore` brings
     that version back first.
     """
     for end in range(len(pins), 0, -PAGE):
-        pinning.publish(pinning.over(
-            pin._replace(removed=True, stamp=pinning.stamp(), origin=origin, expires=None)
+        replicated_catalog.publish(replicated_catalog.over(
+            pin._replace(removed=True, stamp=replicated_catalog.stamp(), origin=origin, expires=None)
             for pin in reversed(pins[max(0, end - PAGE) : end])
         ))
 
 
-def in_old_order(pinning: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pin]:
+def in_old_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pin]:
     """Return the versions to restore, plus the later live versions of the same names, oldest first.
 
     If they are stamped in this order, each name still resolves to the version that was stored last.
@@ -69,7 +71,7 @@ def in_old_order(pinning: ReplicatedCatalog, restored: Iterable[Pin]) -> list[Pi
     wanted: dict[Key, Pin] = {pin.key: pin for pin in restored}
     for pin in list(wanted.values()):
         if pin.name:
-            wanted |= {later.key: later for later in live(pinning, pin.name) if _age(later) > _age(pin)}
+            wanted |= {later.key: later for later in live(replicated_catalog, pin.name) if _age(later) > _age(pin)}
     return sorted(wanted.values(), key=_age)
 
 

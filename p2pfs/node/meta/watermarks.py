@@ -16,7 +16,7 @@ from p2pfs.core.swim.member import ID
 from p2pfs.node.meta.catalog import ReplicatedCatalog
 from p2pfs.store.meta.catalog import COMPARED
 
-MOST = 8192
+MAX_WATERMARKS = 8192
 """Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
 KEEP_MS = 60_000
 """How often the time of the last sync with a member is saved."""
@@ -29,8 +29,8 @@ _MAX_MS = 10**15
 class Watermarks:
     """Watermarks by member, in Unix milliseconds. They are persisted in the catalog's notes."""
 
-    def __init__(self, pinning: ReplicatedCatalog, own_id: str) -> None:
-        self._pinning = pinning
+    def __init__(self, replicated_catalog: ReplicatedCatalog, own_id: str) -> None:
+        self._replicated_catalog = replicated_catalog
         self._own_id = own_id
         self._direct: dict[str, int] = {}
         """The start time of the last sync that left no difference."""
@@ -50,10 +50,10 @@ class Watermarks:
         return self._direct.get(id, 0)
 
     def seen(self) -> dict[str, int]:
-        """Return the newest MOST watermarks, direct or indirect, as reported to other members."""
+        """Return the newest MAX_WATERMARKS watermarks, direct or indirect, as reported to other members."""
         self._read()
         all = {id: max(self._direct.get(id, 0), self._via.get(id, 0)) for id in {*self._direct, *self._via}}
-        return dict(sorted(all.items(), key=lambda item: item[1])[-MOST:])
+        return dict(sorted(all.items(), key=lambda item: item[1])[-MAX_WATERMARKS:])
 
     def sights(self, id: str, told: Mapping[str, int] | None) -> tuple[Sight, Sight]:
         """Return what this node has seen of a member and vice versa. `told` is its watermarks, if it sent any."""
@@ -75,7 +75,7 @@ class Watermarks:
         `of` is the catalog's `quarantined` value at that time. If the catalog was rebuilt since, nothing is recorded.
         """
         self._read()
-        if self._pinning.catalog.quarantined != of:
+        if self._replicated_catalog.catalog.quarantined != of:
             return
         self._direct[id] = at_ms
         changed = {}
@@ -85,7 +85,7 @@ class Watermarks:
             is_new = ms > max(self._direct.get(other, 0), self._via.get(other, 0))
             if other == self._own_id or not is_new or ms > at_ms + CLOCK_SLACK_MS:
                 continue
-            if other not in self._via and len(self._via) >= MOST:
+            if other not in self._via and len(self._via) >= MAX_WATERMARKS:
                 continue
             self._via[other] = ms
             if ms - self._kept.get(VIA + other, 0) >= KEEP_VIA_MS:
@@ -95,10 +95,10 @@ class Watermarks:
     def _keep(self, changed: dict[str, int], of: Path | None) -> None:
         if changed:
             self._kept |= changed
-            self._pinning.run(self._pinning.catalog.keep_sights, changed, of)
+            self._replicated_catalog.run(self._replicated_catalog.catalog.keep_sights, changed, of)
 
     def _latest_ms(self) -> int:
-        return self._pinning.now_ms() + CLOCK_SLACK_MS
+        return self._replicated_catalog.now_ms() + CLOCK_SLACK_MS
 
     def _read(self) -> None:
         while not self._is_read:
@@ -109,12 +109,12 @@ class Watermarks:
             for id in [id for id, ms in notes.items() if ms > latest_ms]:
                 del notes[id]
                 struck[prefix + id] = 0
-        self._keep(struck, self._pinning.catalog.quarantined)
+        self._keep(struck, self._replicated_catalog.catalog.quarantined)
 
     def _read_notes(self) -> None:
-        of = self._pinning.catalog.quarantined
-        found = self._pinning.run(self._pinning.catalog.recall_all, COMPARED)
-        if self._pinning.catalog.quarantined != of:
+        of = self._replicated_catalog.catalog.quarantined
+        found = self._replicated_catalog.run(self._replicated_catalog.catalog.recall_all, COMPARED)
+        if self._replicated_catalog.catalog.quarantined != of:
             return  # these notes may come from the previous catalog
         for key, value in found.items():
             notes, prefix = (self._via, VIA) if key.startswith(VIA) else (self._direct, COMPARED)
@@ -129,8 +129,8 @@ def parse_seen(answer: bytes) -> dict[str, int] | None:
     told = wire.parse_json(answer, dict).get("seen")
     if told is None:
         return None
-    if not isinstance(told, dict) or len(told) > MOST:
-        raise errors.ProtocolError(f"a member's watermarks must be an object of at most {MOST} ids")
+    if not isinstance(told, dict) or len(told) > MAX_WATERMARKS:
+        raise errors.ProtocolError(f"a member's watermarks must be an object of at most {MAX_WATERMARKS} ids")
     for id, ms in told.items():
         if not ID.fullmatch(id) or type(ms) is not int or not 0 <= ms < _MAX_MS:
             raise errors.ProtocolError(f"invalid watermark for {ascii(id)[:60]}: {ascii(ms)[:60]}")

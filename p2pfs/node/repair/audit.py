@@ -62,7 +62,7 @@ class Audit:
         self._fetcher = fetcher
         self._anti_entropy = anti_entropy
         self._contents = contents
-        self._pinning = anti_entropy.pinning
+        self._replicated_catalog = anti_entropy.replicated_catalog
         self._config = config
         self._buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
         self.repair = Repair(
@@ -71,7 +71,7 @@ class Audit:
         )
         temp = config().node.data_dir / TEMP
         self._live_set = LiveSet(local, fetcher, contents, self._buffers, temp, lambda: config().cluster.replicas)
-        self._standing = DiskDiff(local, cluster, self.repair.backlog)
+        self._diff = DiskDiff(local, cluster, self.repair.backlog)
         self._collection = GarbageCollector(local, cluster, anti_entropy, contents.refresh)
         self._group = green.Group("audit")
         self._losses = Losses(local, fetcher, contents, self._buffers)
@@ -80,7 +80,7 @@ class Audit:
         self.phase, self.done, self.total = "", 0, 0
         self._requests: list[AuditRequest] = []
         self._wake = green.Event()
-        self._agenda = AuditSchedule(time.monotonic())
+        self._schedule = AuditSchedule(time.monotonic())
         self._introduced_by = 0.0
         self._last_end: float | None = None
 
@@ -110,24 +110,24 @@ class Audit:
     def members_changed(self) -> None:
         """Schedule work after a change in shard ownership or in the reachability of members."""
         self.repair.forget_failures()
-        self._agenda.members_changed(time.monotonic(), bool(self.report.held_up))
+        self._schedule.members_changed(time.monotonic(), bool(self.report.held_up))
         self._wake.set()
 
     def room_made(self) -> None:
         """Retry the blocks that other nodes hold because this one was full, since there may be free space now."""
         self.repair.forget_failures()
         if self.figures.displaced_blocks:
-            self._agenda.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
+            self._schedule.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
             self._wake.set()
 
     def replicas_changed(self) -> None:
         """Schedule a walk after the replica setting changed, to find the pins that have fewer replicas than it."""
-        self._agenda.want(AuditWork.WALK, time.monotonic())
+        self._schedule.want(AuditWork.WALK, time.monotonic())
         self._wake.set()
 
     def _compare_soon(self) -> None:
         """Schedule a comparison, so that corrupt replicas that could not be replaced are counted as missing."""
-        self._agenda.want(AuditWork.COMPARE, time.monotonic() + UNSETTLED_S)
+        self._schedule.want(AuditWork.COMPARE, time.monotonic() + UNSETTLED_S)
         self._wake.set()
 
     def pins_changed(self, pins: list[Pin]) -> None:
@@ -135,9 +135,9 @@ class Audit:
         now = time.monotonic()
         are_noted = self._live_set.note(pins)
         if any(pin.removed for pin in pins):
-            self._agenda.pins_went(now)
+            self._schedule.pins_went(now)
         if not all(pin.removed for pin in pins):
-            self._agenda.pins_came(now, are_noted)
+            self._schedule.pins_came(now, are_noted)
         self._wake.set()
 
     def run(self, is_dry: bool = False, is_walk: bool = True) -> AuditRequest:
@@ -159,7 +159,7 @@ class Audit:
     @property
     def is_current(self) -> bool:
         """Whether the figures reflect every change that this node knows of."""
-        return self._agenda.is_current and self._losses.is_known
+        return self._schedule.is_current and self._losses.is_known
 
     @property
     def is_done_once(self) -> bool:
@@ -169,22 +169,22 @@ class Audit:
     @property
     def figures(self) -> Figures:
         """Statistics of the blocks that this node is responsible for, and of those it still has to fetch."""
-        return self._standing.figures
+        return self._diff.figures
 
     @property
     def shards(self) -> str:
         """The replication state of each shard that this node is responsible for (`core/stats.py`)."""
-        return self._standing.shards
+        return self._diff.shards
 
     @property
     def surplus(self) -> Amount:
         """Local blocks that belong on other nodes, which did not confirm having them when last asked."""
-        return self._standing.surplus
+        return self._diff.surplus
 
     @property
     def lacking(self) -> Counter[str]:
         """The number of surplus blocks that each owner is missing, by member id."""
-        return self._standing.lacking
+        return self._diff.lacking
 
     @property
     def scarce_pins(self) -> int:
@@ -201,7 +201,7 @@ class Audit:
         """Whether this node is draining and all its blocks have reached their new owners."""
         if not self._cluster.membership.me.drains:  # the common case needs no placement, which may not exist yet
             return False
-        is_looked_at = self._agenda.has_seen_the_members
+        is_looked_at = self._schedule.has_seen_the_members
         # If all other members are dead or draining, there is no owner: nothing counts as surplus, yet nothing has
         # moved.
         is_owned = bool(self._cluster.order(0))
@@ -225,7 +225,7 @@ class Audit:
         return 0.0
 
     def _do_next(self, now: float) -> None:
-        work = self._agenda.next(now)
+        work = self._schedule.next(now)
         if not self.is_done_once and now < self._introduced_by and not self._cluster.has_met:
             self._wait(MEET_S)
         elif self._requests:
@@ -233,7 +233,7 @@ class Audit:
         elif work is not None:
             self._do(work, is_dry=False)
         else:
-            self._wait(self._agenda.wait_s(now))
+            self._wait(self._schedule.wait_s(now))
 
     def _wait(self, seconds: float) -> None:
         self._wake.wait(seconds)
@@ -262,22 +262,22 @@ class Audit:
         begin, report = time.monotonic(), AuditReport()
         if self._live_set.inventory is None:
             work = AuditWork.WALK
-        self._agenda.begin(work, begin)
+        self._schedule.begin(work, begin)
         try:
             if work is AuditWork.RECENT:
                 if not self._look_at_recent():
-                    self._agenda.fail(work)
+                    self._schedule.fail(work)
                     return report
             elif work is AuditWork.SETTLE:
-                self._compare(self._standing.unsettled, report, self._new_gc_result())
+                self._compare(self._diff.unsettled, report, self._new_gc_result())
             else:
                 self._look_at_all(work is AuditWork.WALK, is_dry, report)
         except BaseException:
-            self._agenda.fail(work)
+            self._schedule.fail(work)
             raise
         now = time.monotonic()
         report.seconds = now - begin
-        self._agenda.end(work, now, bool(self._standing.unsettled), self._config().repair.audit_interval)
+        self._schedule.end(work, now, bool(self._diff.unsettled), self._config().repair.audit_interval)
         return report
 
     def _look_at_all(self, is_walk: bool, is_dry: bool, report: AuditReport) -> None:
@@ -298,9 +298,9 @@ class Audit:
     def _compare(self, parts: Sequence[int], report: AuditReport, gc_result: GcResult) -> None:
         assert self._live_set.inventory is not None
         self._enter("compare", len(parts))
-        self._standing.compare(self._live_set.inventory, parts, report, gc_result, self._progress)
+        self._diff.compare(self._live_set.inventory, parts, report, gc_result, self._progress)
         self.repair.wake()
-        self._losses.note(self._standing.lost)
+        self._losses.note(self._diff.lost)
 
     def _look_for_only_copies(self) -> AuditReport:
         if self._live_set.inventory is None or not self._look_at_recent():
@@ -309,7 +309,7 @@ class Audit:
         report = AuditReport(unreadable=self.report.unreadable)
         sought: dict[Multihash, Live] = {}
         self._enter("ask", PARTS)
-        for lives in self._standing.only_here(self._live_set.inventory, self._progress):
+        for lives in self._diff.only_here(self._live_set.inventory, self._progress):
             report.only_here = report.only_here.plus(len(lives), sum(live.size for live in lives))
             if len(sought) < SOUGHT:
                 sought.update((live.block, live) for live in lives)
@@ -325,9 +325,9 @@ class Audit:
         return is_known
 
     def _count_news(self, news: LiveSetUpdate) -> None:
-        self._standing.add(news.new)
+        self._diff.add(news.new)
         if news.is_raised:
-            self._agenda.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
+            self._schedule.want(AuditWork.COMPARE, time.monotonic() + SETTLE_S)
 
     def _enter(self, phase: str, total: int) -> None:
         self.phase, self.done, self.total = phase, 0, total
@@ -363,7 +363,7 @@ class Audit:
         if not report.held_up and not is_dry:
             self._anti_entropy.purge(self._config().cluster.tombstone_life)
         if report.is_cut and not is_dry:
-            self._agenda.want(AuditWork.WALK, time.monotonic())
+            self._schedule.want(AuditWork.WALK, time.monotonic())
 
     def _obstacle(self, gc_result: GcResult, report: AuditReport) -> str:
         """Return why collection is blocked. If it is not, all catalogs are synced and the live set is current."""
@@ -374,16 +374,16 @@ class Audit:
             )
         # This check costs more than the walk. With nothing to collect, once after startup is enough.
         if (gc_result.rows or not self.is_done_once) and not self._live_set.saw_all():
-            self._agenda.fail(AuditWork.WALK)
+            self._schedule.fail(AuditWork.WALK)
             return "the catalog was damaged, and is rebuilt from its journal: its pins are walked again in a moment"
         # Check again after the sync, because a member may have gone down during it.
         collection = self._collection
         if obstacle := collection.obstacle() or collection.meet_all() or collection.obstacle():
             return obstacle
         if gc_result.rows and not self._live_set.saw_all_rows():
-            self._agenda.fail(AuditWork.WALK)
+            self._schedule.fail(AuditWork.WALK)
             return "the ledger was rebuilt during the walk: buckets are walked again in a moment"
         if not self._live_set.enter_recent(self._count_news):
-            self._agenda.fail(AuditWork.RECENT)
+            self._schedule.fail(AuditWork.RECENT)
             return "new pins could not be walked yet"
         return ""

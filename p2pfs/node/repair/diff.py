@@ -23,7 +23,7 @@ from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.diff import Comparison, compare, compare_some
 from p2pfs.store.blocks.live_set import Inventory
 
-AT_ONCE = 1024
+BATCH_SIZE = 1024
 """The number of blocks to gather before querying the other members."""
 MAX_LOST = 200
 """Lost blocks remembered per part, to find the affected pins. All lost blocks are counted."""
@@ -108,7 +108,7 @@ class DiskDiff:
             # memory.
             gathered[part] = found._replace(missing=[], unwanted=[], kept=[])
             size += sum(len(alike.lives) for alike in found.counted) + len(found.surplus)
-            if size >= AT_ONCE or done == len(parts):
+            if size >= BATCH_SIZE or done == len(parts):
                 self._ask_about(gathered, report)
                 gathered, size = {}, 0
             progress(done)
@@ -141,7 +141,7 @@ class DiskDiff:
         here: list[Live] = []
         for part in range(PARTS):
             here += self._local.run(_wanted_here, self._local, inventory, part)
-            if len(here) >= AT_ONCE or part == PARTS - 1:
+            if len(here) >= BATCH_SIZE or part == PARTS - 1:
                 yield only_here(self._cluster, here)
                 here = []
             progress(part + 1)

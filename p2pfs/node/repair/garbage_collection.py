@@ -25,7 +25,7 @@ from p2pfs.store.meta.catalog import ANEW
 
 log = logging.getLogger(__name__)
 
-MOST = 50_000
+MAX_BLOCKS_PER_PASS = 50_000
 """The most blocks that one pass collects. They stay in memory, about 10 MB, until all safety checks have passed."""
 LACKING = (
     "the catalog was reset while this node had blocks: put catalog.jsonl back and restart the node, or connect it to a "
@@ -44,7 +44,7 @@ class GcResult:
         """Blocks newer than `oldest_ns` are not collected yet."""
         self._oldest_ns = oldest_ns
         self.rows: Unwanted = []
-        """The blocks to collect, up to MOST."""
+        """The blocks to collect, up to MAX_BLOCKS_PER_PASS."""
         self.left = NOTHING
         """Blocks that are old enough but exceed that limit. They are left for the next pass."""
         self.young = NOTHING
@@ -54,7 +54,7 @@ class GcResult:
         for block, seen in unwanted:
             if seen.token > self._oldest_ns:
                 self.young = self.young.plus(1, seen.size)
-            elif len(self.rows) < MOST:
+            elif len(self.rows) < MAX_BLOCKS_PER_PASS:
                 self.rows.append((block, seen))
             else:
                 self.left = self.left.plus(1, seen.size)
@@ -71,7 +71,7 @@ class GarbageCollector:
         self._local = local
         self._cluster = cluster
         self._anti_entropy = anti_entropy
-        self._pinning = anti_entropy.pinning
+        self._replicated_catalog = anti_entropy.replicated_catalog
         self._past_ms = 0
         """Content removed before this time is no longer retained."""
         self._unconfirmed = ""
@@ -84,7 +84,7 @@ class GarbageCollector:
 
     def _cutoff_ns(self, grace_s: float) -> int:
         try:
-            confirmed_ns = (self._pinning.clock.require_ms() + 1) * 1_000_000
+            confirmed_ns = (self._replicated_catalog.clock.require_ms() + 1) * 1_000_000
         except errors.Unready as error:
             confirmed_ns, self._unconfirmed = age_clock.now_ns(), str(error)
         return min(age_clock.now_ns(), confirmed_ns) - int(grace_s * 1e9)
@@ -132,11 +132,11 @@ class GarbageCollector:
         if self._lacks_records():
             if not any(_has_records(peer) for peer in self._cluster.live_peers()):
                 return LACKING
-            self._pinning.run(self._pinning.catalog.remember, ANEW, "no")
+            self._replicated_catalog.run(self._replicated_catalog.catalog.remember, ANEW, "no")
         return ""
 
     def _lacks_records(self) -> bool:
-        return self._pinning.run(self._pinning.catalog.lacks_records)
+        return self._replicated_catalog.run(self._replicated_catalog.catalog.lacks_records)
 
     def drop(self, old: Unwanted, inventory: Inventory, is_dry: bool) -> Amount:
         """Delete the blocks that are still not in the live set and were not renewed. Returns the amount."""

@@ -22,7 +22,7 @@ from p2pfs.store.blocks.live_set import Inventory
 
 INVENTORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
-RECENT_MOST = 10_000
+MAX_NEW_PINS = 10_000
 """The most new pins to process incrementally. If more arrive at once, a full walk runs instead."""
 SLICE = 1024
 """Blocks of new pins to add in one batch. Each takes a few KiB while it is processed."""
@@ -51,7 +51,7 @@ class LiveSet:
         self._local = local
         self._fetcher = fetcher
         self._contents = contents
-        self._pinning = contents.pinning
+        self._replicated_catalog = contents.replicated_catalog
         self._buffers = buffers
         self._folder = folder
         self._number = 0
@@ -77,7 +77,7 @@ class LiveSet:
         for scarce in {self.scarce, self._scarce_of_walk}:
             scarce.note(pins)
         pins = [pin for pin in pins if not pin.removed or pin.removed_ms >= self._since_ms]
-        if len(self._recent) + len(pins) > RECENT_MOST:
+        if len(self._recent) + len(pins) > MAX_NEW_PINS:
             self._is_overrun = True
             return False
         self._recent += pins
@@ -93,7 +93,7 @@ class LiveSet:
             progress(report.pins)
 
         self._since_ms, self._recent, self._is_overrun = since_ms, [], False
-        self._damage, self._basis = self._pinning.catalog.quarantined, self._contents.basis
+        self._damage, self._basis = self._replicated_catalog.catalog.quarantined, self._contents.basis
         self._scarce_of_walk = LowReplicaPins(self._replicas())
         number = 1 - self._number  # the current live set stays in use until the new one is complete
         inventory = self._local.run(Inventory, self._folder / f"inventory-{number}", INVENTORY_BYTES)
@@ -109,8 +109,8 @@ class LiveSet:
 
     def saw_all(self) -> bool:
         """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
-        self._pinning.check()
-        return self._pinning.catalog.quarantined == self._damage
+        self._replicated_catalog.check()
+        return self._replicated_catalog.catalog.quarantined == self._damage
 
     def saw_all_rows(self) -> bool:
         """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""

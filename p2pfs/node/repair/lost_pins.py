@@ -20,7 +20,7 @@ from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 
-MOST = 1000
+MAX_REPORTED_PINS = 1000
 """The most pins to report. Beyond that, the operator checks pins individually with `explain`."""
 PAGE = 1000
 IDLE_S = 60.0
@@ -87,7 +87,7 @@ class Losses:
         """Return the pins that reference any of these blocks. `view` is a 2 MiB buffer for reading branches."""
         found: list[LostPin] = []
         for page in self._contents.live(PAGE):
-            if len(found) >= MOST:
+            if len(found) >= MAX_REPORTED_PINS:
                 break
             for pin in page:
                 hurt: dict[Multihash, int] = {}
@@ -98,4 +98,4 @@ class Losses:
                 Marker(self._local, self._fetcher, view, add).mark([pin])
                 if hurt:
                     found.append(LostPin(pin, len(hurt), sum(hurt.values())))
-        return found[:MOST]
+        return found[:MAX_REPORTED_PINS]

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from p2pfs.core.meta.pins import Key, Pin
 
-MOST = 10_000
+MAX_TRACKED_PINS = 10_000
 """The most pins to track by key, so that raising their replicas lowers the count. Further pins are only counted."""
 
 
@@ -23,7 +23,7 @@ class LowReplicaPins:
         for pin in pins:
             if pin.removed or pin.replicas >= self._replicas:
                 self._keys.discard(pin.key)
-            elif pin.key not in self._keys and len(self._keys) >= MOST:
+            elif pin.key not in self._keys and len(self._keys) >= MAX_TRACKED_PINS:
                 self._beyond += 1
             else:
                 self._keys.add(pin.key)

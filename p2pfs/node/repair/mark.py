@@ -25,7 +25,7 @@ REST = 1.0
 """Seconds of sleep per second of work, which limits the walk to half a core."""
 PAGE = 250
 """Pins per batch. Progress is reported after each batch."""
-KNOWN_MOST = 100_000
+MAX_VISITED = 100_000
 """The most visited branches to remember, about 15 MB. Beyond that, all are forgotten and may be read again."""
 
 
@@ -53,7 +53,7 @@ class Marker:
         for pin in pins:
             copies = 0 if pin.removed else pin.replicas
             if not pin.cid.is_leaf:
-                if len(self._walked) > KNOWN_MOST:
+                if len(self._walked) > MAX_VISITED:
                     self.forget()  # only between roots: within one, the set guards against exponential fan-out
                 if not self._walk(pin.cid, copies):
                     self.unreadable.append(pin.cid)

@@ -11,7 +11,7 @@ from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.repair.audit import Live
 from p2pfs.core.repair.rate_limit import RateLimit
-from p2pfs.node.repair.resync_queue import MOST, ResyncQueue
+from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
@@ -20,18 +20,18 @@ from p2pfs.store.blocks.jobs import Taken
 
 log = logging.getLogger(__name__)
 
-AT_ONCE = 3
+CONCURRENT_FETCHES = 3
 """Concurrent fetches: enough to keep the network busy, few enough to leave capacity for clients."""
 BURST_S = 0.25
 IDLE_S = 5.0
-HEAL_AT_ONCE = 64
+HEAL_BATCH_SIZE = 64
 RETRY_S = 2.0
 RETRY_MAX_S = 300.0
 """Limit of the exponential backoff, starting at RETRY_S, for a block that could not be fetched or stored."""
 
 
 class Repair:
-    """Drains the resync queue at up to `rate` bytes per second, plus at most a burst and AT_ONCE blocks."""
+    """Drains the resync queue at up to `rate` bytes per second, plus at most a burst and CONCURRENT_FETCHES blocks."""
 
     def __init__(
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, rate: Callable[[], int],
@@ -61,8 +61,8 @@ class Repair:
         self._group = green.Group("repair")
 
     def start(self) -> None:
-        """Start AT_ONCE workers."""
-        for number in range(AT_ONCE):
+        """Start CONCURRENT_FETCHES workers."""
+        for number in range(CONCURRENT_FETCHES):
             self._group.loop(f"worker-{number}", self._step)
 
     def stop(self) -> None:
@@ -79,7 +79,7 @@ class Repair:
 
     def heal(self, block: Multihash) -> None:
         """Replace a corrupt replica that was quarantined, whether or not a pin references the block."""
-        if len(self._healing) < HEAL_AT_ONCE:
+        if len(self._healing) < HEAL_BATCH_SIZE:
             self._healing[block] = None
             self._work.set()
         else:
@@ -140,7 +140,7 @@ class Repair:
             self._retries.pop(live.block, None)
 
     def _postpone(self, block: Multihash) -> None:
-        if len(self._retries) >= MOST:
+        if len(self._retries) >= MAX_TRACKED_BLOCKS:
             self._retries.clear()
         pause_s = min(RETRY_MAX_S, max(RETRY_S, 2 * self._retries.get(block, (0.0, 0.0))[1]))
         self._retries[block] = (time.monotonic() + pause_s, pause_s)

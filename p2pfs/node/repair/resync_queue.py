@@ -12,7 +12,7 @@ from p2pfs.store.blocks.live_set import BUCKETS
 
 PARTS = BUCKETS
 """The digest space is divided into parts by the first byte. They match the partitions of `store.blocks.live_set`."""
-MOST = 50_000
+MAX_TRACKED_BLOCKS = 50_000
 """The most blocks to track individually, about 15 MB. Further blocks are only counted until these are done."""
 
 
@@ -94,7 +94,7 @@ class ResyncQueue:
             if live.block in self._parts[part]:
                 continue
             self.missing = self.missing.plus(1, live.size)
-            if self._remembered >= MOST and not self._make_room():
+            if self._remembered >= MAX_TRACKED_BLOCKS and not self._make_space():
                 self._beyond[part] = self._beyond[part].plus(1, live.size)
                 if self._next is None or self._place(live.block) < self._place(self._next):
                     self._next = live.block
@@ -108,7 +108,7 @@ class ResyncQueue:
         """Sort key that orders digests starting at `_first`, wrapping around."""
         return block[2:] < self._first[2:], block[2:]
 
-    def _make_room(self) -> bool:
+    def _make_space(self) -> bool:
         """Free the slot of a block that was set aside. It would not be retried before the next comparison anyway."""
         if not self._set_aside:
             return False

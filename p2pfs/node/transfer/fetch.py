@@ -13,7 +13,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.node.members.cluster import Cluster
 from p2pfs.node.members.peer import Peer
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.hedged_read import SEARCH_AT_ONCE, HedgedRead
+from p2pfs.node.transfer.hedged_read import SEARCH_FANOUT, HedgedRead
 from p2pfs.node.transfer.local_store import LocalStore
 
 log = logging.getLogger(__name__)
@@ -123,8 +123,8 @@ class Fetcher:
 
         note(self._cluster.id, self._local.have([cid.multihash for cid in cids], mode == "renew"))
         peers = self._cluster.live_peers()
-        for start in range(0, len(peers), SEARCH_AT_ONCE):
-            wave = [self._group.spawn(f"have-{peer.member.name}", ask, peer) for peer in peers[start:][:SEARCH_AT_ONCE]]
+        for start in range(0, len(peers), SEARCH_FANOUT):
+            wave = [self._group.spawn(f"have-{peer.member.name}", ask, peer) for peer in peers[start:][:SEARCH_FANOUT]]
             green.wait(wave)
         return found, silent
 

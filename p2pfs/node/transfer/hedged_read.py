@@ -20,7 +20,7 @@ BLOCK_S = Limits().whole_body_s(MAX_BLOCK)
 """The overall deadline for one block, long enough for a slow link. A peer that sends nothing times out in seconds."""
 SEARCH_S = 20.0
 """The deadline for asking all members."""
-SEARCH_AT_ONCE = 16
+SEARCH_FANOUT = 16
 HEDGE_MIN_S = 0.2
 """A hedged request starts once the first takes longer than this, and longer than 4 times the peer's usual latency."""
 HEDGE_MAX_S = 1.5
@@ -183,7 +183,7 @@ class Search:
         self._open = [peer for peer in cluster.live_peers() if peer.member.id not in asked]
         self._questions = len(self._open)
         """The number of members that have not responded yet."""
-        self._ask_next(SEARCH_AT_ONCE)
+        self._ask_next(SEARCH_FANOUT)
 
     def _ask_next(self, count: int) -> None:
         batch, self._open = self._open[:count], self._open[count:]

@@ -18,9 +18,9 @@ from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.store.blocks.jobs import ZEROS, Taken, read_range
 from p2pfs.tree import Unread
 
-ZEROS_AT_ONCE = 256
+ZEROS_PER_YIELD = 256
 """The number of leaves of a hole to process before yielding to other greenlets."""
-HASHED_AT_ONCE = 6
+HASH_BATCH_SIZE = 6
 """The most waiting leaves that one job adds to the file's SHA-256. Hashing is idle between jobs."""
 
 
@@ -40,7 +40,7 @@ class _Turn:
         """
         found: list[memoryview] = []
         turn: _Turn | None = self
-        while turn is not None and turn.unhashed is not None and len(found) < HASHED_AT_ONCE:
+        while turn is not None and turn.unhashed is not None and len(found) < HASH_BATCH_SIZE:
             found.append(turn.unhashed)
             turn.unhashed, turn = None, turn.next
         return found
@@ -136,7 +136,7 @@ class FileIngest:
             for number in range(count):
                 if self._sha256 is not None:
                     ingest.local.run(self._sha256.update, ZEROS[:length])
-                elif not number % ZEROS_AT_ONCE:
+                elif not number % ZEROS_PER_YIELD:
                     green.sleep(0)
                 ingest.check()
                 ingest.blocks += 1

@@ -17,7 +17,9 @@ T = TypeVar("T")
 Block = tuple[Multihash, memoryview]
 
 SMALL_BATCH = 64
-"""Small local blocks per write job; a peer may send up to `block_batch.MOST`. Each block needs an open file."""
+"""Small local blocks per write job; a peer may send up to `block_batch.MAX_BLOCKS_PER_BATCH`. Each block needs an open
+file.
+"""
 BATCHES = 4
 """Concurrent write jobs. While some wait for the disk, others hash, and more blocks gather for the next one."""
 DISK_S = 300.0

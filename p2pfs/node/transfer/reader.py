@@ -30,9 +30,9 @@ AHEAD = 8
 """The read-ahead window of an in-order reader, in blocks."""
 TOGETHER = 2
 """Prefetches start in groups of this size, because two threads hash two blocks in the time of one."""
-AT_ONCE = 12
+CONCURRENT_FETCHES = 12
 """Concurrent block fetches when writing to a file."""
-HOLES_AT_ONCE = 1024
+HOLES_PER_YIELD = 1024
 """The number of zero blocks to skip before yielding to other greenlets."""
 
 
@@ -177,7 +177,7 @@ class Reader:
         transfer.size = self.file_size(cid)
         was = os.fstat(fd).st_size
         self._local.run(os.ftruncate, fd, transfer.size)
-        slots = green.Semaphore(AT_ONCE)
+        slots = green.Semaphore(CONCURRENT_FETCHES)
         group = green.Group("fetch-into", transfer.fail)
         behind = WriteBehind(self._local, fd, transfer.size)
         holes = 0
@@ -202,7 +202,7 @@ class Reader:
                     # ftruncate(2) has just extended the file, so this range is already a hole.
                     transfer.bytes += span.length
                     holes += 1
-                    if not holes % HOLES_AT_ONCE:
+                    if not holes % HOLES_PER_YIELD:
                         green.sleep(0)
                     continue
                 while not slots.acquire(timeout=1.0):

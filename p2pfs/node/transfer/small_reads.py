@@ -24,9 +24,9 @@ log = logging.getLogger(__name__)
 
 LATE_S = 1.5
 """Timeout for a batch request to an owner. After it, each block is fetched by a hedged read."""
-HUNT_S = 10.0
+READ_TIMEOUT_S = 10.0
 """Blocks not found within this time are omitted, because the client is waiting. It then reads them individually."""
-HUNTS = 8
+CONCURRENT_READS = 8
 """Concurrent hedged reads for one request."""
 FEW = 32
 """Up to this many blocks, as few owners as possible are asked, to save messages. Larger batches are spread."""
@@ -48,7 +48,8 @@ class SmallReader:
         self._group = green.Group("small")
 
     def read(self, cids: list[CID], scratch: memoryview, is_patient: bool = True) -> list[tuple[CID, bytes]]:
-        """Return the verified content of up to `block_batch.MOST` files, in order. `scratch` is a read buffer.
+        """Return the verified content of up to `block_batch.MAX_BLOCKS_PER_BATCH` files, in order. `scratch` is a read
+        buffer.
 
         Omits files that are not small leaves, no longer fit in the message, or take too long to find. Unless
         `is_patient`, it also omits those that the first owner asked does not have. Raises NotFound, Corrupt,
@@ -59,7 +60,7 @@ class SmallReader:
         missing = self._read_here([cid for cid in wanted if not cid.is_identity], found, scratch)
         self._ask_owners(missing, found)
         if is_patient:
-            self._hunt([cid for cid in missing if cid not in found], found)
+            self._hedged_read([cid for cid in missing if cid not in found], found)
         return _fitting((cid, found[cid]) for cid in wanted if cid in found)
 
     def _read_here(self, cids: list[CID], found: Found, scratch: memoryview) -> list[CID]:
@@ -109,7 +110,7 @@ class SmallReader:
 
     # --- hedged reads --------------------------------------------------------------------------------
 
-    def _hunt(self, cids: list[CID], found: Found) -> None:
+    def _hedged_read(self, cids: list[CID], found: Found) -> None:
         failures: list[errors.P2pfsError] = []
 
         def hunt(cid: CID) -> None:
@@ -121,10 +122,10 @@ class SmallReader:
             except errors.P2pfsError as error:
                 failures.append(error)
 
-        end, group = time.monotonic() + HUNT_S, green.Group("hunts")
+        end, group = time.monotonic() + READ_TIMEOUT_S, green.Group("hunts")
         try:
-            for start in range(0, len(cids), HUNTS):
-                for cid in cids[start : start + HUNTS]:
+            for start in range(0, len(cids), CONCURRENT_READS):
+                for cid in cids[start : start + CONCURRENT_READS]:
                     group.spawn("hunt", hunt, cid)
                 is_done = group.join(max(0.0, end - time.monotonic()))
                 if failures:

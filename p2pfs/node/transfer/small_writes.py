@@ -13,8 +13,8 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.protocol import block_batch
 from p2pfs.node.transfer.buffers import BufferBudget
 
-SMALL_AT_ONCE = 512
-SMALL_BYTES_AT_ONCE = 4 * 1024 * 1024
+MAX_SMALL_IN_FLIGHT = 512
+MAX_SMALL_IN_FLIGHT_BYTES = 4 * 1024 * 1024
 """Limits on the count and bytes of small files, directories and branches in flight. A single item may be larger."""
 BUNDLES = 3
 """Batches in flight at once: one being hashed, one being sent, and one being synced."""
@@ -39,7 +39,7 @@ class SmallWriteBatcher:
         self, spawn: Callable[[str, Callable[[], None]], None], place: Callable[[Sequence[SmallBlock]], Sequence[CID]]
     ) -> None:
         """`place` replicates a batch or raises. It is still called for later batches after an error."""
-        self.room = BufferBudget(SMALL_AT_ONCE, SMALL_BYTES_AT_ONCE)
+        self.room = BufferBudget(MAX_SMALL_IN_FLIGHT, MAX_SMALL_IN_FLIGHT_BYTES)
         self._spawn = spawn
         self._place = place
         self._waiting: collections.deque[SmallBlock] = collections.deque()

@@ -21,13 +21,13 @@ _MIN_PAGES = 16
 """Removing one pin needs at least this many pages."""
 
 
-def keep_room(db: sqlite3.Connection, path: Path) -> None:
+def reserve_space(db: sqlite3.Connection, path: Path) -> None:
     """Preallocate space in the database and its WAL, then for the reserve file, as far as the disk allows."""
     reserve = reserve_of(path)
     db.execute(f"PRAGMA wal_autocheckpoint = {ROOM_PAGES}")
     with contextlib.suppress(sqlite3.OperationalError):  # the disk is already full
-        db.execute("DROP TABLE IF EXISTS room")  # left over if a node was killed in `_take_room`
-        if _has_room(db, path) or _take_room(db, _affordable(db, path)):
+        db.execute("DROP TABLE IF EXISTS room")  # left over if a node was killed in `_take_space`
+        if _has_space(db, path) or _take_space(db, _affordable(db, path)):
             with contextlib.suppress(OSError), reserve.open("wb") as file:
                 os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES)
 
@@ -42,7 +42,7 @@ def _free_pages(db: sqlite3.Connection) -> int:
     return count
 
 
-def _has_room(db: sqlite3.Connection, path: Path) -> bool:
+def _has_space(db: sqlite3.Connection, path: Path) -> bool:
     wal = path.with_name(path.name + "-wal")
     return _free_pages(db) >= ROOM_PAGES and wal.exists() and wal.stat().st_size >= 2 * ROOM_PAGES * _PAGE_BYTES
 
@@ -54,7 +54,7 @@ def _affordable(db: sqlite3.Connection, path: Path) -> int:
     return min(2 * ROOM_PAGES, left, (left + _free_pages(db)) // 2)
 
 
-def _take_room(db: sqlite3.Connection, pages: int) -> bool:
+def _take_space(db: sqlite3.Connection, pages: int) -> bool:
     """Fill and then free pages of the WAL and the database. Return False if `pages` is too few to be useful.
 
     This takes two transactions, because SQLite does not write pages that are allocated and freed in the same one.

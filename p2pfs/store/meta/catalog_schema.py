@@ -11,7 +11,7 @@ from pathlib import Path
 from p2pfs import errors
 from p2pfs.store import layout
 from p2pfs.store.datadir import sync_folder
-from p2pfs.store.meta.catalog_reserve import keep_room, reserve_of
+from p2pfs.store.meta.catalog_reserve import reserve_of, reserve_space
 
 SCHEMA = 1
 APPLICATION_ID = 0x70327066
@@ -104,7 +104,7 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
         verdict = db.execute("PRAGMA quick_check(1)").fetchone()[0]
         if verdict != "ok":
             raise errors.Corrupt(f"{path}: {verdict}")
-        keep_room(db, path)
+        reserve_space(db, path)
         return db, db.execute("SELECT 1 FROM meta WHERE key = ?", (FRESH,)).fetchone() is not None
     except FAILURES as error:
         db.close()

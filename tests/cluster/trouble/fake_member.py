@@ -134,7 +134,7 @@ def _puts(fake: FakeMember, session: Session, line: Line) -> None:
 
 
 def _gets(fake: FakeMember, session: Session, line: Line) -> None:
-    cids = block_batch.unpack_cids(session.body(), block_batch.MOST)
+    cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
     session.reply(block_batch.pack((cid, fake.blocks[cid.multihash]) for cid in cids if cid.multihash in fake.blocks))
 
 
@@ -210,7 +210,11 @@ def wrong_bytes(fake: FakeMember, session: Session, line: Line) -> None:
 
 def wrong_small_bytes(fake: FakeMember, session: Session, line: Line) -> None:
     """Answer GETS with blocks of the right length and with other bytes."""
-    cids = [cid for cid in block_batch.unpack_cids(session.body(), block_batch.MOST) if cid.multihash in fake.blocks]
+    cids = [
+        cid
+        for cid in block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
+        if cid.multihash in fake.blocks
+    ]
     session.reply(block_batch.pack((cid, bytes(len(fake.blocks[cid.multihash]))) for cid in cids))
 
 

@@ -20,7 +20,7 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
-from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER, STRANGERS_PER_HOST
+from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER, MAX_UNAUTHENTICATED_PER_HOST
 from p2pfs.net.server import Session
 from tests.cluster.trouble.fake_member import FakeMember
 
@@ -125,7 +125,7 @@ def test_others_are_served_under_attack_and_nothing_stays(cluster: Cluster, tmp_
     for node in cluster:
         assert node.memory("VmHWM") < MEMORY
         assert node.metric("p2pfs_greenlet_failures_total") == 0, node.log()[-3000:]
-    few = STRANGERS_PER_HOST // 4
+    few = MAX_UNAUTHENTICATED_PER_HOST // 4
     wait_until(lambda: victim.metric("p2pfs_connections") <= open_before + few, 60, "the connections are over")
     wait_until(lambda: descriptors(victim) <= before + few, 60, "the descriptors are closed")
     wait_until(lambda: greenlets(victim) <= running_before + few, 60, "the greenlets are over")

@@ -11,7 +11,7 @@ import pytest
 from devtools.chaos.__main__ import Chaos, parse
 from devtools.chaos.faults import ALL, DAMAGE, damage, lanes
 from devtools.chaos.fork import OBJECTS
-from p2pfs.core.raft.voter_selection import wanted_keepers
+from p2pfs.core.raft.voter_selection import wanted_voters
 
 SEED = 4
 
@@ -36,7 +36,7 @@ def test_damage_hurts_one_disk_at_a_time_and_every_fault_comes() -> None:
 
 def test_by_default_five_nodes_vote_and_at_most_two_are_restored_at_once() -> None:
     size = parse([]).nodes
-    assert wanted_keepers(size) == 5
+    assert wanted_voters(size) == 5
     steps = list(itertools.islice(lanes(1, ["restore"], size)["damage"], 100))
     assert {(len(step.nodes), step.is_exclusive) for step in steps} == {(1, False), (2, True)}
 

@@ -59,14 +59,23 @@ class Site:
 
     def __init__(self, room: bool = True) -> None:
         self.world = World(5)
-        self.pinning = Catalog(room)
+        self.replicated_catalog = Catalog(room)
         reader = Reader(self.world.local, self.world.fetcher, self.world.buffers, self.world.paced)
         storage = SimpleNamespace(chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600.0)
         config = SimpleNamespace(storage=storage, cluster=SimpleNamespace(replicas=2, write_quorum=2))
-        self.services = cast(Any, SimpleNamespace(
-            config=config, cluster=self.world.cluster, local=self.world.local, replicator=self.world.replicator,
-            own_buffers=self.world.buffers, fetcher=self.world.fetcher, reader=reader, pinning=self.pinning,
-        ))
+        self.services = cast(
+            Any,
+            SimpleNamespace(
+                config=config,
+                cluster=self.world.cluster,
+                local=self.world.local,
+                replicator=self.world.replicator,
+                own_buffers=self.world.buffers,
+                fetcher=self.world.fetcher,
+                reader=reader,
+                replicated_catalog=self.replicated_catalog,
+            ),
+        )
         layout = BalancedLayout(Profile())
         self.blocks: dict[CID, bytes] = {}
         for _ in range(6):
@@ -92,7 +101,7 @@ class Site:
         return found | ({"me"} if self.world.local.have([cid.multihash])[0] else set())
 
     def pin(self) -> Pin:
-        return Pin(self.root, "", 6000, None, 2, 7, 1, self.pinning.stamp(), "me", False)
+        return Pin(self.root, "", 6000, None, 2, 7, 1, self.replicated_catalog.stamp(), "me", False)
 
     @contextlib.contextmanager
     def ingest(self, **options: Any) -> Iterator[Any]:
@@ -152,7 +161,7 @@ def test_without_enough_nodes_that_take_a_copy_it_is_refused(site: Site) -> None
         peer.put_block = refuse  # type: ignore[method-assign]
     with pytest.raises(errors.TooFewNodes, match=f"1 of the 2 nodes needed took {lonely}"), site.ingest() as ingest:
         secure(site.services, ingest, site.root)
-    assert not site.pinning.pins
+    assert not site.replicated_catalog.pins
 
 
 def refuse(*args: object) -> str:
@@ -261,12 +270,12 @@ def test_no_room_for_a_block_still_takes_back(site: Site, monkeypatch: pytest.Mo
 def test_a_pin_that_too_few_take_is_not_made_and_one_from_before_stays(site: Site) -> None:
     with pytest.raises(errors.TooFewNodes, match="0 of the 1 other nodes needed took its pin; try again"):
         store(site)
-    assert site.pinning.find_cid(site.root) == []
-    site.pinning.takers = 2
+    assert site.replicated_catalog.find_cid(site.root) == []
+    site.replicated_catalog.takers = 2
     store(site)
-    site.pinning.takers = 1
+    site.replicated_catalog.takers = 1
     with pytest.raises(errors.TooFewNodes):
         store(site)
-    assert len(site.pinning.find_cid(site.root)) == 1
+    assert len(site.replicated_catalog.find_cid(site.root)) == 1
 
 

@@ -28,8 +28,11 @@ class Site:
         pages = {None: PINS[:1], PINS[0]: PINS[1:2], PINS[1]: PINS[2:], PINS[2]: []}
         catalog = SimpleNamespace(pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3))
         self.services = SimpleNamespace(
-            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)), cluster=SimpleNamespace(id="me"),
-            pinning=SimpleNamespace(catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish),
+            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)),
+            cluster=SimpleNamespace(id="me"),
+            replicated_catalog=SimpleNamespace(
+                catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish
+            ),
         )
 
     def publish(self, pins: list[Pin], insists: bool) -> None:

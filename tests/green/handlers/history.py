@@ -252,12 +252,12 @@ class History:
         self.anti_entropy[id] = AntiEntropy(node, view, folder, 30.0)
         self.services[id] = SimpleNamespace(
             clock=node.clock,
-            pinning=node,
+            replicated_catalog=node,
             anti_entropy=self.anti_entropy[id],
             cluster=view,
             config=config,
             fetcher=SimpleNamespace(branch=None),
-            keeping=SimpleNamespace(read=lambda question: None),
+            raft_node=SimpleNamespace(read=lambda question: None),
             proposer=SimpleNamespace(refresh=lambda: None, loss=""),
             ledger=SimpleNamespace(status=RaftStatus),
         )
@@ -363,7 +363,7 @@ class History:
 
         def act() -> None:
             if is_new:
-                node.check_room()
+                node.check_space()
             made = pins()
             wish.keys = {pin.key for pin in made}
             wish.expires = {pin.key: pin.expires for pin in made}

@@ -41,7 +41,9 @@ def cluster_of_one(seeks_others: bool) -> Cluster:
 
 
 def obstacle(cluster: Cluster) -> str:
-    return GarbageCollector(cast(Any, None), cluster, cast(Any, SimpleNamespace(pinning=NoCatalog()))).obstacle()
+    return GarbageCollector(
+        cast(Any, None), cluster, cast(Any, SimpleNamespace(replicated_catalog=NoCatalog()))
+    ).obstacle()
 
 
 def test_a_node_without_seeds_is_alone_and_may_do_everything() -> None:

@@ -90,7 +90,7 @@ def test_one_that_is_just_being_opened_is_retired_as_well() -> None:
 def test_a_call_finds_a_new_connection_however_many_have_ended() -> None:
     exchange = Exchange()
     peer = Peer(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
-    lane = peer._lanes["bulk"] = ConnectionPool(exchange.open, 4)
+    lane = peer._pools["bulk"] = ConnectionPool(exchange.open, 4)
     Users(lane, 4).end()
     for line in exchange.lines:
         line.is_gone = True
@@ -102,7 +102,7 @@ def test_a_call_that_waited_for_its_turn_takes_none_that_another_one_put_back() 
     """A member that stops answers what it was asked before, and closes: what is put back just then is dead as well."""
     exchange, width = Exchange(), 2
     peer = Peer(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
-    lane = peer._lanes["bulk"] = ConnectionPool(exchange.open, 2, lambda: width)
+    lane = peer._pools["bulk"] = ConnectionPool(exchange.open, 2, lambda: width)
     Users(lane, 2).end()
     other = Users(lane, 1)
     for line in exchange.lines:
@@ -123,7 +123,7 @@ def test_a_call_that_waited_for_its_turn_takes_none_that_another_one_put_back() 
 def test_a_new_connection_that_ends_at_once_is_the_members_fault() -> None:
     exchange = Exchange()
     peer = Peer(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
-    peer._lanes["bulk"] = ConnectionPool(exchange.open, 4)
+    peer._pools["bulk"] = ConnectionPool(exchange.open, 4)
 
     def hang_up(connection: Any) -> Any:
         connection.is_gone = True

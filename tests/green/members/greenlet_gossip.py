@@ -96,7 +96,7 @@ def test_an_incarnation_of_the_far_future_outranks_nobody(gossip: Gossip, caplog
 def test_an_identity_at_thousands_of_addresses_is_looked_for_at_few_at_once(gossip: Gossip) -> None:
     twins = [member(0)._replace(addresses=(f"127.0.0.1:{port}",)) for port in range(2000, 2000 + MAX_ROWS)]
     gossip.hear_all(news(member(1), *twins), "gossip-1")
-    assert len(gossip._group) <= duplicate_id.AT_ONCE
+    assert len(gossip._group) <= duplicate_id.CONCURRENT_CHECKS
 
 
 @pytest.mark.parametrize("fault", [
@@ -157,7 +157,7 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
 def test_who_is_told_of_seeds_by_a_reload_does_not_store_as_if_it_was_alone(
     gossip: Gossip, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(gossip._seeking, "seek", lambda: 0.0)
+    monkeypatch.setattr(gossip._seed_discovery, "seek", lambda: 0.0)
     assert gossip.cluster.quorum(2) == 1
     gossip.renew_seeds(("127.0.0.1:99",))
     assert gossip.cluster.quorum(2) == 2

@@ -57,21 +57,23 @@ class Wires:
 
     def __init__(self, anti_entropy: AntiEntropy) -> None:
         self._anti_entropy = anti_entropy
-        self._pinning = anti_entropy.pinning
+        self._replicated_catalog = anti_entropy.replicated_catalog
 
     def request(self, verb: str, body: bytes = b"") -> bytes:
         if verb == "DIGESTS":
-            return format_digests(self._pinning.run(self._pinning.catalog.digests))
+            return format_digests(self._replicated_catalog.run(self._replicated_catalog.catalog.digests))
         assert verb == "PIN" and len(body) <= wire.MAX_MESSAGE
         answers: list[bytes] = []
-        services = SimpleNamespace(pinning=self._pinning, anti_entropy=self._anti_entropy)
+        services = SimpleNamespace(replicated_catalog=self._replicated_catalog, anti_entropy=self._anti_entropy)
         session = SimpleNamespace(body=lambda: body, party=SimpleNamespace(id="caller"), reply=answers.append)
         peer_requests.pin(cast(Any, services), cast(Any, session), cast(Any, None))
         return answers[0]
 
     def stream(self, verb: str, number: int, body: bytes) -> Parts:
         assert verb == "BUCKET"
-        records, alone = self._pinning.run(self._pinning.catalog.differences, number, split_digests(body))
+        records, alone = self._replicated_catalog.run(
+            self._replicated_catalog.catalog.differences, number, split_digests(body)
+        )
         Wires.sent += len(records)
         return Parts(
             [wire.dump_json([record.to_wire() for record in records[start : start + BATCH]])
@@ -487,7 +489,9 @@ def store(world: World, id: str, quorum: int, pin: Pin | None = None) -> None:
     pin = pin or Pin(ROOTS[0], "", 1, None, 1, 1, 1, node.stamp(), id)
     cluster = SimpleNamespace(names=", ".join, is_draining=id in world.draining)
     ingest = SimpleNamespace(keep=lambda: None, quorum=quorum)
-    make_pins(cast(Any, SimpleNamespace(pinning=node, cluster=cluster)), cast(Any, ingest), [pin], rights.OF_MEMBER)
+    make_pins(
+        cast(Any, SimpleNamespace(replicated_catalog=node, cluster=cluster)), cast(Any, ingest), [pin], rights.OF_MEMBER
+    )
 
 
 @pytest.mark.parametrize("when", ["before", "meanwhile", "after"])
@@ -851,19 +855,19 @@ def test_a_full_catalog_refuses_new_pins_and_lets_the_old_ones_go(world: World) 
     one.catalog.max_records = 3
     one.merge(some(10))
     assert one.run(one.catalog.counts) == (3, 0)
-    for call in (one.check_room, lambda: one.publish(some(1, 50))):
+    for call in (one.check_space, lambda: one.publish(some(1, 50))):
         with pytest.raises(errors.NoSpace, match=r"full with 3 records; see \[storage\] max_pins"):
             call()
     assert "n0" in one.publish(one.over([some(1)[0]._replace(removed=True, origin="n0")]))
     assert one.run(one.catalog.counts) == (2, 1)
-    other.check_room()
+    other.check_space()
     assert "n0" not in other.publish(some(1, 60)), "who has no room does not count as a holder"
     one.catalog.max_records = 5
-    one.check_room()
+    one.check_space()
 
 
 def test_a_comparison_with_who_has_too_much_ends(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(anti_entropy, "LEFT_OUT_MOST", 100)
+    monkeypatch.setattr(anti_entropy, "MAX_REJECTED", 100)
     one, evil = world.nodes["n0"], world.nodes["n1"]
     one.catalog.max_records = 10
     evil.merge(some(3000))

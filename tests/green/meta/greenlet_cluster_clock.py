@@ -85,18 +85,22 @@ def test_blocks_are_not_stamped_earlier_than_the_majority_says(
 def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: Machine, tmp_path: Path) -> None:
     cluster = World(1).cluster
     clock = ClusterClock(cluster, None, no_space)
-    pinning = ReplicatedCatalog(Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock)
-    anti_entropy = AntiEntropy(pinning, cluster, tmp_path, 30.0)
-    pin = Pin(CID(RAW, multihash(SHA2_256, b"")), "", 1, None, 1, 1, 1, pinning.stamp(), "me")
-    pinning.merge([pin._replace(name="a", expires=clock.require_ms() + 1000), pin._replace(name="b", removed=True)])
+    replicated_catalog = ReplicatedCatalog(
+        Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock
+    )
+    anti_entropy = AntiEntropy(replicated_catalog, cluster, tmp_path, 30.0)
+    pin = Pin(CID(RAW, multihash(SHA2_256, b"")), "", 1, None, 1, 1, 1, replicated_catalog.stamp(), "me")
+    replicated_catalog.merge(
+        [pin._replace(name="a", expires=clock.require_ms() + 1000), pin._replace(name="b", removed=True)]
+    )
     machine.wall_s += 2 * DAY_S
     clock.refresh()
-    pinning.expire()
-    assert (anti_entropy.purge(DAY_S), pinning.catalog.counts()) == (0, (1, 1))
+    replicated_catalog.expire()
+    assert (anti_entropy.purge(DAY_S), replicated_catalog.catalog.counts()) == (0, (1, 1))
     for _ in range(2 * 360):  # two hours
         machine.wall_s += 10
         machine.monotonic_s += 10
         clock.refresh()
-    pinning.expire()
-    assert (anti_entropy.purge(DAY_S), pinning.catalog.counts()) == (2, (0, 0))
-    pinning.stop()
+    replicated_catalog.expire()
+    assert (anti_entropy.purge(DAY_S), replicated_catalog.catalog.counts()) == (2, (0, 0))
+    replicated_catalog.stop()

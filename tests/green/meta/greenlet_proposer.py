@@ -38,11 +38,11 @@ def test_a_change_waits_for_the_one_whose_end_nobody_knows(monkeypatch: pytest.M
         return [SimpleNamespace(place=PLACE, value="{}")], [None]
 
     level = 1
-    keeping = SimpleNamespace(
+    raft_node = SimpleNamespace(
         keeper=Clerk(), group=green.Group("test"), ledger=SimpleNamespace(decide=decide), note=lambda step: None,
         run=lambda job, *args: job(*args), wait_for=lambda seq, seconds: seq <= level, write_error="",
     )
-    proposer, change = Proposer(cast(Any, keeping), lambda: True, str), Change(((PLACE, "{}"),), ())
+    proposer, change = Proposer(cast(Any, raft_node), lambda: True, str), Change(((PLACE, "{}"),), ())
     with pytest.raises(errors.Unreachable):
         proposer._decide([[change]])
     with pytest.raises(errors.Unready):

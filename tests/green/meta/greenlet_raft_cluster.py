@@ -29,8 +29,8 @@ def raft_cluster_of(*members: str, voters: tuple[str, ...] = VOTERS, struck: str
     membership = SimpleNamespace(known=lambda: known, get=table.get)
     cluster = SimpleNamespace(id="a", members=lambda: rows, membership=membership, name_of=lambda id: f"node-{id}")
     keeper = Raft("a/1", Saved(level=AppliedState(voters=voters)), RaftTiming(), random.Random(1), 0.0)
-    keeping = SimpleNamespace(cluster=cluster, id="a/1", keeper=keeper, group=green.Group("test"))
-    return RaftCluster(cast(Any, keeping), 600.0)
+    raft_node = SimpleNamespace(cluster=cluster, id="a/1", keeper=keeper, group=green.Group("test"))
+    return RaftCluster(cast(Any, raft_node), 600.0)
 
 
 def test_who_votes_stays_though_it_never_asked() -> None:
@@ -39,7 +39,7 @@ def test_who_votes_stays_though_it_never_asked() -> None:
 
 def test_the_first_bucket_says_whom_it_waits_for() -> None:
     raft_cluster = raft_cluster_of("a", "b", "c", voters=())
-    cast(Any, raft_cluster._keeping.cluster).live_peers = list
+    cast(Any, raft_cluster._raft_node.cluster).live_peers = list
     with pytest.raises(errors.Unready, match=r"bucket.* node-b, node-c .*\(forget\)"):
         raft_cluster.need()
 
@@ -54,14 +54,14 @@ def test_who_is_struck_or_lost_its_ledger_is_lost_as_a_keeper() -> None:
     raft_cluster = raft_cluster_of("a", "b", "d", struck="c")
     raft_cluster._copies["b"] = "b/2"
     raft_cluster._note_losses()
-    keeper = raft_cluster._keeping.keeper
+    keeper = raft_cluster._raft_node.keeper
     assert keeper.lost == {"b/1", "c/1"} and keeper.others == {"b/2", "d/"} and keeper.is_complete
 
 
 def test_who_is_not_known_may_live() -> None:
     raft_cluster = raft_cluster_of("a", struck="c")
     raft_cluster._note_losses()
-    assert not raft_cluster._keeping.keeper.is_complete, "this node's list of members may be lost"
+    assert not raft_cluster._raft_node.keeper.is_complete, "this node's list of members may be lost"
 
 
 def test_status_says_whom_buckets_wait_for() -> None:
@@ -80,11 +80,11 @@ def test_status_says_whom_buckets_wait_for() -> None:
 
 def test_who_only_learns_finds_the_next_leader() -> None:
     raft_cluster = raft_cluster_of("a", "b", "c", voters=("b/1", "c/1", "d/1"))
-    keeping = cast(Any, raft_cluster._keeping)
-    keeping.keeper.leader, keeping.learn = "d/1", lambda *news: None
+    raft_node = cast(Any, raft_cluster._raft_node)
+    raft_node.keeper.leader, raft_node.learn = "d/1", lambda *news: None
     answer = format_news(RaftEvent(AppendEntries(0, Position(0, 0), (), 0, 0.0), leader="b/1"))
     raft_cluster.learn_from(cast(Any, SimpleNamespace(member=SimpleNamespace(id="c"), call=lambda lane, ask: answer)))
-    assert keeping.keeper.leader == "b/1", "d may be gone"
+    assert raft_node.keeper.leader == "b/1", "d may be gone"
 
 
 def test_what_a_member_said_before_it_was_seated_counts_no_more() -> None:

@@ -35,7 +35,7 @@ class Site:
     def __init__(self, folder: Path) -> None:
         self.world = World(1)
         self.inventory = self._inventory = Inventory(folder / "inventory", 1 << 20)
-        pinning = SimpleNamespace(
+        replicated_catalog = SimpleNamespace(
             catalog=SimpleNamespace(
                 counts=lambda: SimpleNamespace(live=1),
                 lacks_records=lambda: False,
@@ -48,7 +48,10 @@ class Site:
             clock=clock_of(lambda: age_clock.now_ns() // 1_000_000),
         )
         anti_entropy = self.anti_entropy = cast(
-            Any, SimpleNamespace(pinning=pinning, compare_all=lambda *_: {}, purge=lambda life_s: None)
+            Any,
+            SimpleNamespace(
+                replicated_catalog=replicated_catalog, compare_all=lambda *_: {}, purge=lambda life_s: None
+            ),
         )
         config = cast(Any, SimpleNamespace(
             node=SimpleNamespace(data_dir=folder), repair=SimpleNamespace(rate=1 << 20, audit_interval=3600.0),
@@ -56,7 +59,7 @@ class Site:
         ))
         self.audit = Audit(
             self.world.local, self.world.cluster, self.world.fetcher, self.world.replicator, anti_entropy,
-            contents_of(pinning), lambda: config,
+            contents_of(replicated_catalog), lambda: config,
         )
         self.live_set = self.audit._live_set
         self.audit._live_set = cast(Any, self)
@@ -102,13 +105,13 @@ def test_pins_that_were_not_walked_before_collecting_take_a_walk_soon(
     report = audit._do(AuditWork.WALK, is_dry=False)
     assert reason in report.held_up
     assert not audit.is_current
-    begin = now = audit._agenda._begun_at
+    begin = now = audit._schedule._begun_at
     site.is_readable, site.is_damaged = True, False
     done = []
     while AuditWork.WALK not in done:
         assert not audit.is_current
-        now += audit._agenda.wait_s(now)
-        work = audit._agenda.next(now)
+        now += audit._schedule.wait_s(now)
+        work = audit._schedule.next(now)
         assert work is not None
         audit._do(work, is_dry=False)
         done.append(work)
@@ -144,7 +147,7 @@ def test_what_was_removed_lately_is_kept_also_where_the_pin_was_never_known(
 
 
 def test_a_walk_that_began_without_a_confirmed_time_collects_nothing(site: Site) -> None:
-    clock, site.is_readable = site.anti_entropy.pinning.clock, True
+    clock, site.is_readable = site.anti_entropy.replicated_catalog.clock, True
     confirmed = clock.require_ms
 
     def unconfirmed_once() -> int:
@@ -170,8 +173,8 @@ def test_what_was_not_healed_is_compared_soon(site: Site) -> None:
     audit = site.audit
     site.is_readable = True
     audit._do(AuditWork.WALK, is_dry=False)
-    now = audit._agenda._begun_at
-    assert audit._agenda.wait_s(now) > 60.0
+    now = audit._schedule._begun_at
+    assert audit._schedule.wait_s(now) > 60.0
     audit._compare_soon()
-    assert audit._agenda.wait_s(now) < 60.0
-    assert audit._agenda.next(now + 60.0) is AuditWork.COMPARE
+    assert audit._schedule.wait_s(now) < 60.0
+    assert audit._schedule.next(now + 60.0) is AuditWork.COMPARE

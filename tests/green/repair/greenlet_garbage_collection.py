@@ -32,7 +32,7 @@ def test_what_is_younger_than_the_grace_waits() -> None:
 
 
 def test_more_than_one_pass_collects_is_left_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(garbage_collection, "MOST", 3)
+    monkeypatch.setattr(garbage_collection, "MAX_BLOCKS_PER_PASS", 3)
     gc_result = GcResult(oldest_ns=1000)
     for number in range(5):
         gc_result.add([(block(number), Seen(10, number))])
@@ -48,8 +48,10 @@ def test_nothing_is_collected_as_long_as_somebody_may_exist_who_was_not_met() ->
     timing = SwimTiming(max_members=3)
     membership = Membership(member("me"), timing, random.Random(1))
     cluster = Cluster(membership, Peers(Caller("me", "me", "0" * 16), cast(Any, None)), 600.0)
-    pinning = SimpleNamespace(run=lambda *_: False, catalog=SimpleNamespace(lacks_records=None))
-    collection = GarbageCollector(cast(Any, None), cluster, cast(Any, SimpleNamespace(pinning=pinning)))
+    replicated_catalog = SimpleNamespace(run=lambda *_: False, catalog=SimpleNamespace(lacks_records=None))
+    collection = GarbageCollector(
+        cast(Any, None), cluster, cast(Any, SimpleNamespace(replicated_catalog=replicated_catalog))
+    )
     membership.merge(0.0, [member("a")], "a")
     assert collection.obstacle() == ""
     membership.merge(0.0, [member("b")], "a")

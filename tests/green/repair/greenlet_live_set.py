@@ -70,7 +70,7 @@ def pin(number: int) -> Pin:
 def test_pins_that_are_too_many_to_be_noted_take_a_walk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, batches: list[int]
 ) -> None:
-    monkeypatch.setattr(live_set, "RECENT_MOST", 2)
+    monkeypatch.setattr(live_set, "MAX_NEW_PINS", 2)
     here, heard = cast(Any, Here()), list[LiveSetUpdate]()
     known = LiveSet(here, here, contents_of(here), BufferPool("test", wire.MAX_BLOCK), tmp_path)
     known.walk(0, AuditReport(), lambda done: None)
@@ -136,7 +136,7 @@ def test_pins_that_came_are_entered_slice_by_slice(
 
 
 def test_what_a_walk_remembers_of_branches_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(mark, "KNOWN_MOST", 3)
+    monkeypatch.setattr(mark, "MAX_VISITED", 3)
     found: list[Live] = []
     walk = Marker(cast(Any, Lacking()), cast(Any, Lacking()), memoryview(bytearray(1)), found.extend)
     for number in range(20):

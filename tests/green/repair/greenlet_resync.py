@@ -210,6 +210,6 @@ def test_a_bad_copy_that_is_not_replaced_at_once_is_left_to_a_comparison(
     site.others.has_it = False
     site.repair.heal(LIVE.block)
     site.wait(lambda: left == 1)
-    monkeypatch.setattr(resync, "HEAL_AT_ONCE", 0)
+    monkeypatch.setattr(resync, "HEAL_BATCH_SIZE", 0)
     site.repair.heal(LIVE.block)
     assert left == 2, "there are too many"

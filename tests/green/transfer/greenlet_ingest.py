@@ -12,7 +12,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import Link
 from p2pfs.core.ipld.profile import Profile
 from p2pfs.node.transfer.ingest import Folder, Ingest
-from p2pfs.node.transfer.small_writes import SMALL_AT_ONCE
+from p2pfs.node.transfer.small_writes import MAX_SMALL_IN_FLIGHT
 from tests.green.world import World
 
 WAIT_S = 60.0
@@ -48,10 +48,10 @@ def test_folders_wait_for_those_before_them_and_a_store_that_is_given_up_ends_at
     for peer in world.peers.values():
         peer.hangs = True
     with contextlib.closing(green.Group("client")) as client:
-        sender = client.spawn("sender", send_folders, work, 20 * SMALL_AT_ONCE, [])
+        sender = client.spawn("sender", send_folders, work, 20 * MAX_SMALL_IN_FLIGHT, [])
         sender.join(0.5)
         assert not sender.ready()
-        assert len(work._group) <= 2 * SMALL_AT_ONCE
+        assert len(work._group) <= 2 * MAX_SMALL_IN_FLIGHT
         begun = time.monotonic()
         work.fail("progress", errors.Unreachable("the client went away"))
         sender.join(WAIT_S)
@@ -82,10 +82,10 @@ def test_any_number_of_folders_becomes_one(work: Ingest) -> None:
         most = max(most, len(work._group))
 
     work.spawn = count  # type: ignore[method-assign, assignment]
-    send_folders(work, 10 * SMALL_AT_ONCE, roots)
+    send_folders(work, 10 * MAX_SMALL_IN_FLIGHT, roots)
     work.join()
-    assert len(roots) == 1 and work.blocks > 10 * SMALL_AT_ONCE
-    assert most <= 2 * SMALL_AT_ONCE
+    assert len(roots) == 1 and work.blocks > 10 * MAX_SMALL_IN_FLIGHT
+    assert most <= 2 * MAX_SMALL_IN_FLIGHT
 
 
 def test_a_folder_in_five_hundred_others_is_done_by_its_last_entry(work: Ingest) -> None:

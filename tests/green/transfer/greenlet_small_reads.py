@@ -59,7 +59,7 @@ def read(world: World, reader: SmallReader, cids: list[CID]) -> dict[CID, bytes]
 
 
 def test_many_files_take_a_message_to_an_owner(world: World, reader: SmallReader) -> None:
-    wanted = files(block_batch.MOST)
+    wanted = files(block_batch.MAX_BLOCKS_PER_BATCH)
     spread(world, wanted)
     assert read(world, reader, list(wanted)) == wanted
     assert 1 <= sum(peer.messages for peer in world.peers.values()) <= len(world.peers)
@@ -102,7 +102,7 @@ def test_what_is_not_found_in_time_is_left_out(
     world: World, reader: SmallReader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(small_reads, "LATE_S", 0.05)
-    monkeypatch.setattr(small_reads, "HUNT_S", 0.05)
+    monkeypatch.setattr(small_reads, "READ_TIMEOUT_S", 0.05)
     here, elsewhere = files(3), files(20)
     for data in here.values():
         world.local.put(multihash(SHA2_256, data), memoryview(data))

@@ -327,7 +327,7 @@ class FakeNode:
         talk.ok({"cid": cid, "size": len(data), "sent": len(wanted)})
 
     def _reads(self, talk: Talk, line: wire.Line) -> None:
-        cids = block_batch.unpack_cids(talk.body(line.length), block_batch.MOST)
+        cids = block_batch.unpack_cids(talk.body(line.length), block_batch.MAX_BLOCKS_PER_BATCH)
         files = {cid: self._file(str(cid))[1] for cid in cids}
         talk.ok(block_batch.pack((cid, data) for cid, data in files.items() if len(data) <= wire.MAX_SMALL))
 

@@ -5,14 +5,14 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.peer_window import LEAST, MOST, REMEMBERED, Window
+from p2pfs.core.peer_window import LEAST, MAX_WINDOW, REMEMBERED, Window
 from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER
 from p2pfs.node.members.peer import LANES
 
 round_trips = st.floats(0, 60)
 
 
-def after(*round_trips_s: float, blocks_s: tuple[float, ...] = (0.1,) * MOST) -> int:
+def after(*round_trips_s: float, blocks_s: tuple[float, ...] = (0.1,) * MAX_WINDOW) -> int:
     """The size after these answers and these blocks."""
     window = Window()
     for round_trip_s in round_trips_s:
@@ -31,7 +31,7 @@ def test_a_busy_moment_does_not_widen_it() -> None:
 
 
 def test_it_follows_a_way_that_becomes_longer_and_one_that_becomes_shorter() -> None:
-    assert after(0.001, *[0.1] * REMEMBERED) == MOST
+    assert after(0.001, *[0.1] * REMEMBERED) == MAX_WINDOW
     assert after(*[0.1] * REMEMBERED, 0.001) == LEAST
 
 
@@ -41,7 +41,7 @@ def test_it_opens_block_by_block_and_closes_with_a_slow_one() -> None:
 
 
 def test_a_way_that_is_long_is_not_taken_for_a_narrow_one() -> None:
-    assert after(1.0, blocks_s=(2.5,) * MOST) == MOST
+    assert after(1.0, blocks_s=(2.5,) * MAX_WINDOW) == MAX_WINDOW
 
 
 def wait_s(line_bytes_s: float, delay_s: float) -> float:
@@ -66,8 +66,8 @@ def test_on_a_narrow_line_blocks_do_not_wait_for_each_other() -> None:
 @given(st.lists(round_trips), round_trips, round_trips)
 def test_it_has_bounds_and_grows_with_the_delay(before: list[float], one_s: float, other_s: float) -> None:
     near, far = sorted((one_s, other_s))
-    assert LEAST <= after(*before, near) <= after(*before, far) <= MOST
+    assert LEAST <= after(*before, near) <= after(*before, far) <= MAX_WINDOW
 
 
 def test_a_member_lets_in_what_two_of_them_open() -> None:
-    assert 2 * (MOST + sum(LANES.values())) <= CONNECTIONS_PER_MEMBER
+    assert 2 * (MAX_WINDOW + sum(LANES.values())) <= CONNECTIONS_PER_MEMBER

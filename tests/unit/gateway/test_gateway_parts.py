@@ -81,7 +81,7 @@ def test_a_huge_folder_is_shown_as_it_is_stored(monkeypatch: pytest.MonkeyPatch)
     folder = node([(leaf.cid, name, 1) for name in (b"B", b"a", b"c")], b"\x08\x01")
     store: Any = Blocks([folder, leaf])
     for most, order in ((3, "aBc"), (2, "Bac")):
-        monkeypatch.setattr(listing, "SORTED_MOST", most)
+        monkeypatch.setattr(listing, "MAX_SORTED_ENTRIES", most)
         page = listing.render(store, folder.cid, ContentPath("/ipfs/x", folder.cid), 1).decode()
         assert [page.index(f">{name}</a>") for name in order] == sorted(page.index(f">{name}</a>") for name in "aBc")
 

@@ -76,7 +76,7 @@ def test_a_name_is_waited_for_as_long_as_was_said_and_asked_for_once(resolver: R
 
 
 def test_so_many_names_are_looked_up_at_once(resolver: Resolver, monkeypatch: pytest.MonkeyPatch, port: int) -> None:
-    monkeypatch.setattr(dns, "MOST", 2)
+    monkeypatch.setattr(dns, "MAX_LOOKUPS", 2)
     before = len(os.listdir("/proc/self/fd"))
     for host, why in (("a", "does not answer"), ("b", "does not answer"), ("c", "2 other DNS lookups")):
         with pytest.raises(errors.Unreachable, match=why):

@@ -18,89 +18,91 @@ OWNERSHIPS = ("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter")
 BLOCKS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
 
-def acl(asked: S3Request) -> Response:
+def acl(request: S3Request) -> Response:
     """Handle GetBucketAcl, PutBucketAcl, GetObjectAcl and PutObjectAcl."""
-    bucket = asked.backend.bucket(asked.bucket)
+    bucket = request.backend.bucket(request.bucket)
     found = None
-    if asked.key:
-        found = require_content(asked, asked.backend.object(asked.bucket, asked.key, asked.query.get("versionId", "")))
-    if asked.method == "GET":
+    if request.key:
+        found = require_content(
+            request, request.backend.object(request.bucket, request.key, request.query.get("versionId", ""))
+        )
+    if request.method == "GET":
         return answer("AccessControlPolicy", acls.to_document((found or bucket).acl))
-    wanted = opening(asked, bucket, acls.of_request(asked.headers, asked.document()))
+    wanted = opening(request, bucket, acls.of_request(request.headers, request.document()))
     if found is not None:
         if wanted != found.acl:
-            asked.backend.describe(asked.bucket, found, lambda it: it.but(acl=wanted))
+            request.backend.describe(request.bucket, found, lambda it: it.but(acl=wanted))
     elif wanted != bucket.acl:
-        if not asked.may(Right.ADMINISTER):
+        if not request.may(Right.ADMINISTER):
             raise S3Error("AccessDenied", "Changing access to a bucket requires the role admin")
-        asked.backend.set(bucket, "block", "ownership", acl=wanted)
+        request.backend.set(bucket, "block", "ownership", acl=wanted)
     return Response(status=200)
 
 
-def policy(asked: S3Request) -> Response:
+def policy(request: S3Request) -> Response:
     """Handle GetBucketPolicy, PutBucketPolicy and DeleteBucketPolicy."""
-    bucket = asked.backend.bucket(asked.bucket)
-    if asked.method == "GET":
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
         if not bucket.policy:
-            raise S3Error("NoSuchBucketPolicy", BucketName=asked.bucket)
+            raise S3Error("NoSuchBucketPolicy", BucketName=request.bucket)
         return Response(bucket.policy.encode(), content_type="application/json")
-    wanted = _read_policy(asked) if asked.method == "PUT" else ""
+    wanted = _read_policy(request) if request.method == "PUT" else ""
     if bucket.block.get("BlockPublicPolicy") and policies.is_public(wanted):
         raise S3Error("AccessDenied", "The bucket's public access block forbids public policies")
-    asked.backend.set(bucket, "block", policy=wanted)
+    request.backend.set(bucket, "block", policy=wanted)
     return Response(status=204)
 
 
-def _read_policy(asked: S3Request) -> str:
+def _read_policy(request: S3Request) -> str:
     def role_of(access_key: str) -> str | None:
         try:
-            return str(asked.node.signer(access_key)["role"])
+            return str(request.node.signer(access_key)["role"])
         except errors.NotFound:
             return None
 
     try:
-        text = asked.document().decode()
+        text = request.document().decode()
     except UnicodeDecodeError:
         raise S3Error("MalformedPolicy", "The policy is not UTF-8") from None
-    policies.validate(text, asked.bucket, role_of)
+    policies.validate(text, request.bucket, role_of)
     return text
 
 
-def policy_status(asked: S3Request) -> Response:
+def policy_status(request: S3Request) -> Response:
     """Handle GetBucketPolicyStatus. A bucket counts as public if it has a non-private ACL or a public policy."""
-    bucket = asked.backend.bucket(asked.bucket)
+    bucket = request.backend.bucket(request.bucket)
     return answer("PolicyStatus", [("IsPublic", bool(bucket.acl) or policies.is_public(bucket.policy))])
 
 
-def public_access_block(asked: S3Request) -> Response:
+def public_access_block(request: S3Request) -> Response:
     """Handle GetPublicAccessBlock, PutPublicAccessBlock and DeletePublicAccessBlock."""
-    bucket = asked.backend.bucket(asked.bucket)
-    if asked.method == "GET":
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
         if not bucket.block:
-            raise S3Error("NoSuchPublicAccessBlockConfiguration", BucketName=asked.bucket)
+            raise S3Error("NoSuchPublicAccessBlockConfiguration", BucketName=request.bucket)
         return answer("PublicAccessBlockConfiguration", [(name, bucket.block[name]) for name in BLOCKS])
     block = {}
-    if asked.method == "PUT":
-        root = read(asked.document(), "PublicAccessBlockConfiguration", " ".join(BLOCKS))
+    if request.method == "PUT":
+        root = read(request.document(), "PublicAccessBlockConfiguration", " ".join(BLOCKS))
         block = {name: flag_at(root, name) for name in BLOCKS}
-    asked.backend.set(bucket, block=block)
+    request.backend.set(bucket, block=block)
     return Response(status=200 if block else 204)
 
 
-def ownership(asked: S3Request) -> Response:
+def ownership(request: S3Request) -> Response:
     """Handle GetBucketOwnershipControls, PutBucketOwnershipControls and DeleteBucketOwnershipControls."""
-    bucket = asked.backend.bucket(asked.bucket)
-    if asked.method == "GET":
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
         if not bucket.ownership:
-            raise S3Error("OwnershipControlsNotFoundError", BucketName=asked.bucket)
+            raise S3Error("OwnershipControlsNotFoundError", BucketName=request.bucket)
         return answer("OwnershipControls", [("Rule", [("ObjectOwnership", bucket.ownership)])])
     wanted = ""
-    if asked.method == "PUT":
-        root = read(asked.document(), "OwnershipControls", "Rule Rule/ObjectOwnership")
+    if request.method == "PUT":
+        root = read(request.document(), "OwnershipControls", "Rule Rule/ObjectOwnership")
         wanted = read_ownership(value_at(root, "Rule/ObjectOwnership") or "none")
     if wanted == OWNERSHIPS[0] and bucket.acl:
         raise S3Error("InvalidBucketAclWithObjectOwnership")
-    asked.backend.set(bucket, "acl", ownership=wanted)
+    request.backend.set(bucket, "acl", ownership=wanted)
     return Response(status=200 if wanted else 204)
 
 

@@ -49,19 +49,19 @@ def parse_source(text: str) -> Source:
     return Source(bucket, check_key_length(key), version_id)
 
 
-def source(asked: S3Request) -> tuple[Source, Object]:
+def source(request: S3Request) -> tuple[Source, Object]:
     """Authorize and look up the source of a copy, and check its preconditions. Raises S3Error."""
-    named = parse_source(asked.headers[SOURCE])
-    if Upload(asked.body, content=asked.payload()).read(1):
+    named = parse_source(request.headers[SOURCE])
+    if Upload(request.body, content=request.payload()).read(1):
         raise S3Error("InvalidRequest", f"A request with {SOURCE} must not have a body")
-    if asked.headers.get(SOURCE_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
+    if request.headers.get(SOURCE_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{SOURCE_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
-    access.need(asked, Right.READ, "GetObject", *named)
-    found = asked.backend.object(*named)
+    access.need(request, Right.READ, "GetObject", *named)
+    found = request.backend.object(*named)
     if not found.cid:
         raise S3Error("InvalidRequest", "The source of a copy may not be a delete marker")
-    check_key(found.seal, read_key(asked.headers, sse_c.OF_SOURCE))
-    check_read(asked.headers, found, f"{SOURCE}-")
+    check_key(found.seal, read_key(request.headers, sse_c.OF_SOURCE))
+    check_read(request.headers, found, f"{SOURCE}-")
     return named, found
 
 
@@ -71,10 +71,10 @@ def source_headers(found: Object) -> dict[str, str]:
 
 
 def take(
-    asked: S3Request, found: Object, span: range, described: Object, key: CustomerKey | None, algorithm: str
+    request: S3Request, found: Object, span: range, described: Object, key: CustomerKey | None, algorithm: str
 ) -> tuple[Object, dict[str, str]]:
     """Store a range of the source as new content. Return `described` with that content, and the requested checksum."""
-    read = reader(asked, found, read_key(asked.headers, sse_c.OF_SOURCE))
+    read = reader(request, found, read_key(request.headers, sse_c.OF_SOURCE))
     running = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
 
     def pieces(_: Any) -> Generator[bytes, None, None]:
@@ -85,47 +85,47 @@ def take(
 
     described = described.but(parts=[], part_sums=[], sums={})
     if key is not None:
-        kept = sse_c.keep(asked.node, pieces, described, key)
+        kept = sse_c.keep(request.node, pieces, described, key)
     else:
-        kept = keep_plain(asked, pieces, described).but(etag=running["MD5"].digest().hex())
+        kept = keep_plain(request, pieces, described).but(etag=running["MD5"].digest().hex())
     return kept, {algorithm: encode(running[algorithm].digest())} if algorithm else {}
 
 
-def checksums_of(asked: S3Request, found: Object, key: CustomerKey | None, names: Iterable[str]) -> dict[str, str]:
+def checksums_of(request: S3Request, found: Object, key: CustomerKey | None, names: Iterable[str]) -> dict[str, str]:
     """Return checksums of a whole object or part. The content is read only for those that are not stored."""
     stored = {} if found.sums.get("type") == COMPOSITE else found.sums
     sums = {name: stored.get(name, "") for name in names}
     if missing := [name for name, value in sums.items() if not value]:
-        sums |= checksums.compute(missing, reader(asked, found, key)(0, found.length) if found.length else ())
+        sums |= checksums.compute(missing, reader(request, found, key)(0, found.length) if found.length else ())
     return sums
 
 
-def copy(asked: S3Request) -> Response:
+def copy(request: S3Request) -> Response:
     """Handle CopyObject by writing a new row for the same content. Only an SSE-C source or target copies data."""
-    named, found = source(asked)
-    headers = asked.headers
+    named, found = source(request)
+    headers = request.headers
     is_described, is_tagged = (_directive(headers, it, "REPLACE") for it in ("metadata", "tagging"))
     _directive(headers, "object-annotation", "EXCLUDE")  # either value is fine, since no object has annotations
     key, algorithm = read_key(headers), checksums.named_algorithm(headers)
     is_stored_anew = bool(found.seal) or key is not None
     is_changed = is_described or is_stored_anew or algorithm or "x-amz-storage-class" in headers
-    if named == (asked.bucket, asked.key, "") and not is_changed:
+    if named == (request.bucket, request.key, "") and not is_changed:
         raise S3Error("InvalidRequest", "This copy of an object onto itself changes nothing")
-    described = describe(asked, headers)
+    described = describe(request, headers)
     new = found.but(upload=0, lock=described.lock, acl=described.acl, storage=described.storage)
     if is_described:
         new = new.but(headers=described.headers, meta=described.meta)
     if is_tagged:
         new = new.but(tags=described.tags)
     else:
-        access.authorize_copied_tags(asked, named.bucket, found, named.version_id)
+        access.authorize_copied_tags(request, named.bucket, found, named.version_id)
     if is_stored_anew:
-        new, sums = take(asked, found, range(found.length), new, key, algorithm if key is None else "")
+        new, sums = take(request, found, range(found.length), new, key, algorithm if key is None else "")
         new = new.but(sums=sums)
     elif algorithm:
-        new = new.but(sums=checksums_of(asked, found, None, [algorithm]), part_sums=[])
-    new = new.but(key=asked.key, at=asked.node.stamp_ms())
-    written = asked.backend.put(asked.bucket, new, write_check(headers, asked.key))
+        new = new.but(sums=checksums_of(request, found, None, [algorithm]), part_sums=[])
+    new = new.but(key=request.key, at=request.node.stamp_ms())
+    written = request.backend.put(request.bucket, new, write_check(headers, request.key))
     return answer("CopyObjectResult", [
         ("LastModified", iso(written.at)), ("ETag", f'"{written.etag}"'), *checksums.elements_with_type(written.sums),
     ], {**version_header(written), **key_headers(key), **source_headers(found)})

@@ -25,43 +25,43 @@ _ELEMENTS = "CORSRule* CORSRule/ID CORSRule/MaxAgeSeconds " + " ".join(f"CORSRul
 Rule = Mapping[str, Any]
 
 
-def configuration(asked: S3Request) -> Response:
+def configuration(request: S3Request) -> Response:
     """Handle GetBucketCors, PutBucketCors and DeleteBucketCors."""
-    bucket = asked.backend.bucket(asked.bucket)
-    if asked.method == "GET":
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
         if not bucket.cors:
-            raise S3Error("NoSuchCORSConfiguration", BucketName=asked.bucket)
+            raise S3Error("NoSuchCORSConfiguration", BucketName=request.bucket)
         return answer("CORSConfiguration", [("CORSRule", _told(rule)) for rule in bucket.cors])
-    rules = read_rules(asked.document()) if asked.method == "PUT" else []
-    asked.backend.set(bucket, cors=rules)
+    rules = read_rules(request.document()) if request.method == "PUT" else []
+    request.backend.set(bucket, cors=rules)
     return Response(status=200 if rules else 204)
 
 
-def preflight(asked: S3Request) -> Response:
+def preflight(request: S3Request) -> Response:
     """Handle a browser's OPTIONS preflight request."""
-    if not asked.headers.get(ORIGIN) or asked.headers.get(METHOD) not in METHODS:
+    if not request.headers.get(ORIGIN) or request.headers.get(METHOD) not in METHODS:
         raise S3Error("BadRequest", f"{ORIGIN} and {METHOD} are required")
-    rule = find(asked.backend.bucket(asked.bucket).cors, asked.headers)
+    rule = find(request.backend.bucket(request.bucket).cors, request.headers)
     if rule is None:
         raise S3Error("AccessForbidden", "CORSResponse: the bucket's rules do not allow this")
     return Response(status=200)  # the application adds the CORS headers to every response
 
 
-def headers(asked: S3Request) -> dict[str, str]:
+def headers(request: S3Request) -> dict[str, str]:
     """Return the CORS headers for the response to this request."""
     try:
-        if ORIGIN not in asked.headers or not asked.bucket:
+        if ORIGIN not in request.headers or not request.bucket:
             return {}
-        rule = find(asked.backend.bucket(asked.bucket).cors, {METHOD: asked.method, **asked.headers})
+        rule = find(request.backend.bucket(request.bucket).cors, {METHOD: request.method, **request.headers})
     except errors.P2pfsError:
         return {}  # the response already reports the error
     if rule is None:
         return {}
     is_for_all = "*" in rule["origins"]
     told = {
-        "Access-Control-Allow-Origin": "*" if is_for_all else asked.headers[ORIGIN],
+        "Access-Control-Allow-Origin": "*" if is_for_all else request.headers[ORIGIN],
         "Access-Control-Allow-Methods": ", ".join(rule["methods"]),
-        "Access-Control-Allow-Headers": asked.headers.get(HEADERS, ""),
+        "Access-Control-Allow-Headers": request.headers.get(HEADERS, ""),
         "Access-Control-Expose-Headers": ", ".join(rule["exposed"]),
         "Access-Control-Max-Age": str(rule["max_age_s"] or ""),
         "Access-Control-Allow-Credentials": "" if is_for_all else "true",
@@ -70,12 +70,12 @@ def headers(asked: S3Request) -> dict[str, str]:
     return {name: value for name, value in told.items() if value}
 
 
-def find(rules: Iterable[Rule], asked: Mapping[str, str]) -> Rule | None:
+def find(rules: Iterable[Rule], request: Mapping[str, str]) -> Rule | None:
     """Return the first rule that allows the origin, method and headers that the request names."""
-    wanted = [name.strip() for name in asked.get(HEADERS, "").lower().split(",") if name.strip()]
+    wanted = [name.strip() for name in request.get(HEADERS, "").lower().split(",") if name.strip()]
     return next((
         rule for rule in rules
-        if asked[METHOD] in rule["methods"] and _fits(asked[ORIGIN], rule["origins"])
+        if request[METHOD] in rule["methods"] and _fits(request[ORIGIN], rule["origins"])
         and all(_fits(name, map(str.lower, rule["headers"])) for name in wanted)
     ), None)
 

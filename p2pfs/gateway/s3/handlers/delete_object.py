@@ -39,37 +39,37 @@ class Removal(NamedTuple):
         return backend.delete(bucket, self.key, self.wanted)
 
 
-def delete(asked: S3Request) -> Response:
+def delete(request: S3Request) -> Response:
     """Handle DeleteObject."""
     names = ("if-match", "x-amz-if-match-size", "x-amz-if-match-last-modified-time")
-    wanted = DeleteConditions(*(asked.headers.get(name, "") for name in names))
-    found = _removal(asked, asked.key, named_version(asked.query), wanted).apply(asked.backend, asked.bucket)
+    wanted = DeleteConditions(*(request.headers.get(name, "") for name in names))
+    found = _removal(request, request.key, named_version(request.query), wanted).apply(request.backend, request.bucket)
     headers = {} if found is None else version_header(found)
     if found is not None and not found.cid:
         headers["x-amz-delete-marker"] = "true"
     return Response(status=204, headers=headers)
 
 
-def _removal(asked: S3Request, key: str, version_id: str, wanted: DeleteConditions) -> Removal:
-    return Removal(key, version_id, wanted, bool(version_id) and access.may_bypass_governance(asked, key, version_id))
+def _removal(request: S3Request, key: str, version_id: str, wanted: DeleteConditions) -> Removal:
+    return Removal(key, version_id, wanted, bool(version_id) and access.may_bypass_governance(request, key, version_id))
 
 
-def delete_many(asked: S3Request) -> Response:
+def delete_many(request: S3Request) -> Response:
     """Handle DeleteObjects. Each entry is authorized separately, and succeeds or fails on its own."""
-    access.need_some(asked, Right.STORE)
-    deletion = read_delete(asked.document())
+    access.need_some(request, Right.STORE)
+    deletion = read_delete(request.document())
     removals: dict[int, Removal] = {}
     outcomes: dict[int, Outcome] = {}
     for number, it in enumerate(deletion.objects):
         try:
-            access.need(asked, Right.STORE, "DeleteObject", asked.bucket, check_key(it.key), it.version_id)
+            access.need(request, Right.STORE, "DeleteObject", request.bucket, check_key(it.key), it.version_id)
             removals[number] = _removal(
-                asked, it.key, it.version_id, DeleteConditions(it.etag, it.size, it.last_modified)
+                request, it.key, it.version_id, DeleteConditions(it.etag, it.size, it.last_modified)
             )
         except S3Error as error:
             outcomes[number] = error
     try:
-        done = remove_all(asked.node, asked.backend, asked.bucket, list(removals.values()))
+        done = remove_all(request.node, request.backend, request.bucket, list(removals.values()))
         outcomes.update(zip(removals, done, strict=True))  # keeps what was committed before an error
     except errors.P2pfsError as error:
         if outcomes.keys().isdisjoint(removals):

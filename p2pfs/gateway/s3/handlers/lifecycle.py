@@ -32,15 +32,15 @@ _ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
 _DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
 
 
-def configuration(asked: S3Request) -> Response:
+def configuration(request: S3Request) -> Response:
     """Handle GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
-    bucket = asked.backend.bucket(asked.bucket)
-    if asked.method == "GET":
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
         if not bucket.lifecycle:
-            raise S3Error("NoSuchLifecycleConfiguration", BucketName=asked.bucket)
+            raise S3Error("NoSuchLifecycleConfiguration", BucketName=request.bucket)
         return answer("LifecycleConfiguration", [("Rule", _told(rule)) for rule in bucket.lifecycle])
-    rules = read_rules(asked.document()) if asked.method == "PUT" else []
-    asked.backend.set(bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules])
+    rules = read_rules(request.document()) if request.method == "PUT" else []
+    request.backend.set(bucket, lifecycle=[{**rule, "id": rule["id"] or os.urandom(16).hex()} for rule in rules])
     return Response(status=200 if rules else 204)
 
 

@@ -12,7 +12,7 @@ from p2pfs.gateway.s3.checksums import FULL_OBJECT, algorithm_of
 from p2pfs.gateway.s3.error_codes import S3Error
 from p2pfs.gateway.s3.handlers.bucket_settings import REGION
 from p2pfs.gateway.s3.handlers.objects import answer, iso
-from p2pfs.gateway.s3.paging import ListRequest, page, token, wish_buckets, wish_v1, wish_v2
+from p2pfs.gateway.s3.paging import ListRequest, page, parse_list_buckets, parse_list_v1, parse_list_v2, token
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import Response
 from p2pfs.gateway.s3.rows import Object
@@ -24,13 +24,13 @@ OPTIONAL_ATTRIBUTES = "x-amz-optional-object-attributes"
 Fields = Iterable[tuple[str, Any]]
 
 
-def buckets(asked: S3Request) -> Response:
+def buckets(request: S3Request) -> Response:
     """Handle ListBuckets, returning only the buckets that the access key may see."""
-    wish = wish_buckets(asked.query)
+    wish = parse_list_buckets(request.query)
     found, after = [], wish.marker
-    is_here = asked.query.get("bucket-region", "") in ("", REGION)
-    while is_here and (some := asked.backend.buckets(after)):
-        found += [it for it in some if it.name.startswith(wish.prefix) and asked.only_bucket in ("", it.name)]
+    is_here = request.query.get("bucket-region", "") in ("", REGION)
+    while is_here and (some := request.backend.buckets(after)):
+        found += [it for it in some if it.name.startswith(wish.prefix) and request.only_bucket in ("", it.name)]
         after = some[-1].name
     shown = found[: wish.max_entries]
     return answer("ListAllMyBucketsResult", [
@@ -43,16 +43,16 @@ def buckets(asked: S3Request) -> Response:
     ])
 
 
-def objects(asked: S3Request) -> Response:
+def objects(request: S3Request) -> Response:
     """Handle ListObjects and ListObjectsV2."""
-    backend, query = asked.backend, asked.query
-    backend.bucket(asked.bucket)
+    backend, query = request.backend, request.query
+    backend.bucket(request.bucket)
     is_second = _choice(query, "list-type", "1", "2") == "2"
-    wish = wish_v2(query) if is_second else wish_v1(query)
-    found = page(backend.after(rows.OBJECT, asked.bucket), wish)
+    wish = parse_list_v2(query) if is_second else parse_list_v1(query)
+    found = page(backend.after(rows.OBJECT, request.bucket), wish)
     name = namer(query.get("encoding-type", ""))
     has_owner = _choice(query, "fetch-owner", "false", "true") == "true" or not is_second
-    fields = head(asked, wish, found.is_truncated)
+    fields = head(request, wish, found.is_truncated)
     if is_second:
         fields += [
             ("KeyCount", len(found.rows) + len(found.prefixes)),
@@ -78,13 +78,13 @@ def _choice(inputs: Mapping[str, str], name: str, *choices: str) -> str:
     return value
 
 
-def head(asked: S3Request, wish: ListRequest, is_truncated: bool) -> list[tuple[str, Any]]:
+def head(request: S3Request, wish: ListRequest, is_truncated: bool) -> list[tuple[str, Any]]:
     """Return the leading XML elements that object and version listings share."""
-    _choice(asked.headers, OPTIONAL_ATTRIBUTES, "RestoreStatus")  # only archived objects would have one
-    encoding = asked.query.get("encoding-type", "")
+    _choice(request.headers, OPTIONAL_ATTRIBUTES, "RestoreStatus")  # only archived objects would have one
+    encoding = request.query.get("encoding-type", "")
     name = namer(encoding)
     return [
-        ("Name", asked.bucket), ("Prefix", name(wish.prefix)), ("Delimiter", name(wish.delimiter) or None),
+        ("Name", request.bucket), ("Prefix", name(wish.prefix)), ("Delimiter", name(wish.delimiter) or None),
         ("MaxKeys", wish.max_entries), ("EncodingType", encoding or None), ("IsTruncated", is_truncated),
     ]
 

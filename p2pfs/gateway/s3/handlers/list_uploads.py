@@ -18,21 +18,21 @@ from p2pfs.gateway.s3.version_paging import KeyEntries, cut
 from p2pfs.gateway.s3.xml_documents import namer
 
 
-def listing(asked: S3Request) -> Response:
+def listing(request: S3Request) -> Response:
     """List one page of uploads, starting after `key-marker` and `upload-id-marker`."""
-    backend, query = asked.backend, asked.query
-    backend.bucket(asked.bucket)
+    backend, query = request.backend, request.query
+    backend.bucket(request.bucket)
     name = namer(query.get("encoding-type", ""))
     most = min(whole(query.get("max-uploads") or str(PAGE), "max-uploads"), PAGE)
     wish = ListRequest(query.get("prefix", ""), query.get("delimiter", ""), query.get("key-marker", ""), most)
     marker, rest = query.get("upload-id-marker", ""), KeyEntries(wish.marker, [])
     if marker and wish.marker.startswith(wish.prefix) and not is_folded(wish.marker, wish):
-        later = backend.uploads(asked.bucket, wish.marker, upload_number(marker))
+        later = backend.uploads(request.bucket, wish.marker, upload_number(marker))
         rest = KeyEntries(wish.marker, list(islice(later, PAGE + 1)))
-    found = page(lambda key, limit: list(islice(_keys_after(backend, asked.bucket, key, limit), limit)), wish)
+    found = page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, most)
     return answer("ListMultipartUploadsResult", [
-        ("Bucket", asked.bucket), ("KeyMarker", name(wish.marker)), ("UploadIdMarker", marker),
+        ("Bucket", request.bucket), ("KeyMarker", name(wish.marker)), ("UploadIdMarker", marker),
         ("NextKeyMarker", name(last.key) if last else None),
         ("NextUploadIdMarker", upload_id(last.id) if last and last.id else None), ("Prefix", name(wish.prefix)),
         ("Delimiter", name(wish.delimiter) or None), ("MaxUploads", most), ("IsTruncated", last is not None),

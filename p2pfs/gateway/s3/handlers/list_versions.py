@@ -11,7 +11,7 @@ from p2pfs.gateway.s3.acls import OWNER
 from p2pfs.gateway.s3.backend import Backend
 from p2pfs.gateway.s3.handlers.list_objects import PAGE, Fields, checksum_fields, common_prefixes, head
 from p2pfs.gateway.s3.handlers.objects import answer, iso
-from p2pfs.gateway.s3.paging import ListRequest, is_folded, page, wish_versions
+from p2pfs.gateway.s3.paging import ListRequest, is_folded, page, parse_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import Response
 from p2pfs.gateway.s3.rows import Object
@@ -19,16 +19,16 @@ from p2pfs.gateway.s3.version_paging import KeyEntries, cut
 from p2pfs.gateway.s3.xml_documents import namer
 
 
-def listing(asked: S3Request) -> Response:
+def listing(request: S3Request) -> Response:
     """List one page of versions, starting after `key-marker` and `version-id-marker`."""
-    backend, query = asked.backend, asked.query
-    backend.bucket(asked.bucket)
-    wish = wish_versions(query)
-    rest = _rest(backend, asked.bucket, wish, query.get("version-id-marker", ""))
-    found = page(lambda key, limit: list(islice(_keys_after(backend, asked.bucket, key, limit), limit)), wish)
+    backend, query = request.backend, request.query
+    backend.bucket(request.bucket)
+    wish = parse_list_versions(query)
+    rest = _rest(backend, request.bucket, wish, query.get("version-id-marker", ""))
+    found = page(lambda key, limit: list(islice(_keys_after(backend, request.bucket, key, limit), limit)), wish)
     shown, prefixes, last = cut(rest, found, wish.max_entries)
     name = namer(query.get("encoding-type", ""))
-    fields = head(asked, wish, last is not None)
+    fields = head(request, wish, last is not None)
     fields += [
         ("KeyMarker", name(wish.marker)), ("VersionIdMarker", query.get("version-id-marker", "")),
         ("NextKeyMarker", name(last.key) if last else None),

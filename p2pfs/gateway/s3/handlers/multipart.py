@@ -50,70 +50,70 @@ REPEATED = {
 """CreateMultipartUpload headers that some clients repeat in later requests, and the `Object` fields that they set."""
 
 
-def begin(asked: S3Request) -> Response:
+def begin(request: S3Request) -> Response:
     """Handle CreateMultipartUpload."""
-    described = describe(asked, asked.headers)
-    lock_documents.check_bucket(asked.backend.bucket(asked.bucket), described.lock)
-    sums = part_checksums.declared(asked.headers)
-    number, key = int.from_bytes(os.urandom(7), "big"), read_key(asked.headers)
+    described = describe(request, request.headers)
+    lock_documents.check_bucket(request.backend.bucket(request.bucket), described.lock)
+    sums = part_checksums.declared(request.headers)
+    number, key = int.from_bytes(os.urandom(7), "big"), read_key(request.headers)
     upload = described.but(
-        key=asked.key, at=asked.node.stamp_ms(), id=number, sums=sums, seal=key.mark() if key else {}
+        key=request.key, at=request.node.stamp_ms(), id=number, sums=sums, seal=key.mark() if key else {}
     )
-    place = _upload_place(asked, number)
-    bucket = rows.bucket_place(asked.bucket)
-    if asked.node.change(Change(((place, upload.value()),), ((bucket, THERE), (place, ABSENT)))) == bucket:
-        raise S3Error("NoSuchBucket", BucketName=asked.bucket)
+    place = _upload_place(request, number)
+    bucket = rows.bucket_place(request.bucket)
+    if request.node.change(Change(((place, upload.value()),), ((bucket, THERE), (place, ABSENT)))) == bucket:
+        raise S3Error("NoSuchBucket", BucketName=request.bucket)
     headers = {**({ALGORITHM: algorithm_of(sums), TYPE: sums["type"]} if sums else {}), **key_headers(key)}
     return answer("InitiateMultipartUploadResult", [
-        ("Bucket", asked.bucket), ("Key", asked.key), ("UploadId", upload_id(number)),
+        ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(number)),
     ], headers)
 
 
-def put_part(asked: S3Request) -> Response:
+def put_part(request: S3Request) -> Response:
     """Handle UploadPart and UploadPartCopy."""
-    part = Object("", 0, asked.node.stamp_ms(), _part_number(asked))
-    place, upload = _find(asked)
-    _check_repeated(asked, upload)
-    key, declared = read_key(asked.headers), algorithm_of(upload.sums)
+    part = Object("", 0, request.node.stamp_ms(), _part_number(request))
+    place, upload = _find(request)
+    _check_repeated(request, upload)
+    key, declared = read_key(request.headers), algorithm_of(upload.sums)
     check_key(upload.seal, key)
-    if SOURCE in asked.headers:
-        return _copy_part(asked, place, part, key, declared)
-    payload = asked.payload("MD5", declared or "MD5")
-    part_checksums.check_declared(upload, asked.headers, payload.sent, "InvalidRequest")
-    check_length(asked.headers, payload)
-    part = keep(asked, payload, part, key)
+    if SOURCE in request.headers:
+        return _copy_part(request, place, part, key, declared)
+    payload = request.payload("MD5", declared or "MD5")
+    part_checksums.check_declared(upload, request.headers, payload.sent, "InvalidRequest")
+    check_length(request.headers, payload)
+    part = keep(request, payload, part, key)
     # Clients echo this checksum on completion, when they need not send the SSE-C key unless an algorithm was declared.
     name = declared or (payload.algorithm.name if payload.algorithm and key is None else "")
     sums = {name: encode(payload.digests[name])} if name else {}
-    _write_part(asked, place, part_checksums.with_sums(part, sums, key))
+    _write_part(request, place, part_checksums.with_sums(part, sums, key))
     headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
     return Response(status=200, headers={"ETag": f'"{part.etag}"', **headers, **key_headers(key)})
 
 
-def _check_repeated(asked: S3Request, upload: Object) -> None:
+def _check_repeated(request: S3Request, upload: Object) -> None:
     """Raise S3Error InvalidRequest if a header in REPEATED would change the upload."""
-    names = {"x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in asked.headers} & REPEATED.keys()
+    names = {"x-amz-meta-*" if name.startswith("x-amz-meta-") else name for name in request.headers} & REPEATED.keys()
     if not names:
         return
-    described = describe(asked, asked.headers)
+    described = describe(request, request.headers)
     for name in sorted(names):
         again, first = (getattr(it, REPEATED[name]) for it in (described, upload))
         if not (again.items() <= first.items() if isinstance(again, dict) else again == first):
             raise S3Error("InvalidRequest", f"{name} differs from what the upload was created with")
 
 
-def _copy_part(asked: S3Request, place: RowKey, part: Object, key: CustomerKey | None, algorithm: str) -> Response:
-    _, found = source(asked)
-    span = _source_range(asked.headers, found.length)
+def _copy_part(request: S3Request, place: RowKey, part: Object, key: CustomerKey | None, algorithm: str) -> Response:
+    _, found = source(request)
+    span = _source_range(request.headers, found.length)
     if len(span) != found.length or "-" in found.etag or found.seal or key is not None:
         # the MD5 or the encryption differs from the source's
-        part, sums = take(asked, found, span, part, key, algorithm)
+        part, sums = take(request, found, span, part, key, algorithm)
     else:
         part = part.but(
             cid=found.cid, size=found.size, blocks=found.blocks, replicas=found.replicas, etag=found.etag
         )
-        sums = checksums_of(asked, found, None, [algorithm] if algorithm else [])
-    _write_part(asked, place, part_checksums.with_sums(part, sums, key))
+        sums = checksums_of(request, found, None, [algorithm] if algorithm else [])
+    _write_part(request, place, part_checksums.with_sums(part, sums, key))
     return answer("CopyPartResult", [
         ("LastModified", iso(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
     ], {**key_headers(key), **source_headers(found)})
@@ -131,67 +131,67 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
     return range(int(match[1]), int(match[2]) + 1)
 
 
-def _write_part(asked: S3Request, upload: RowKey, part: Object) -> None:
+def _write_part(request: S3Request, upload: RowKey, part: Object) -> None:
     """Write the part's row, replacing a part with the same number, provided that the upload still exists."""
-    place = RowKey(rows.PART, asked.bucket, upload_id(upload.version), part.id)
-    if isinstance(asked.node.change(Change(((place, part.value()),), ((upload, THERE),))), RowKey):
+    place = RowKey(rows.PART, request.bucket, upload_id(upload.version), part.id)
+    if isinstance(request.node.change(Change(((place, part.value()),), ((upload, THERE),))), RowKey):
         raise S3Error("NoSuchUpload", UploadId=upload_id(upload.version))
 
 
-def complete(asked: S3Request) -> Response:
+def complete(request: S3Request) -> Response:
     """Handle CompleteMultipartUpload."""
-    chosen = read_complete(asked.document(without=PREFIX))  # checksum headers describe the object, not this body
+    chosen = read_complete(request.document(without=PREFIX))  # checksum headers describe the object, not this body
     try:
-        place, upload = _find(asked)
+        place, upload = _find(request)
     except S3Error:
-        if (written := _completed(asked)) is None:
+        if (written := _completed(request)) is None:
             raise
-        _check_size(asked.headers, written.length)
-        part_checksums.verify_again(asked.headers, written)
-        return _tell_completed(asked, written)
-    _check_repeated(asked, upload)
-    parts = _chosen(chosen, {it.id: it for it in _parts(asked, place)})
-    backend, check = asked.backend, write_check(asked.headers, asked.key)
-    _check_size(asked.headers, sum(it.length for it in parts))
-    sums, part_sums = part_checksums.verify(asked, upload, chosen, parts, _optional_key(asked, upload))
+        _check_size(request.headers, written.length)
+        part_checksums.verify_again(request.headers, written)
+        return _completed_response(request, written)
+    _check_repeated(request, upload)
+    parts = _chosen(chosen, {it.id: it for it in _parts(request, place)})
+    backend, check = request.backend, write_check(request.headers, request.key)
+    _check_size(request.headers, sum(it.length for it in parts))
+    sums, part_sums = part_checksums.verify(request, upload, chosen, parts, _optional_key(request, upload))
     sizes = rows.packed([it.length for it in parts])
     if upload.seal and not sizes:
         raise S3Error("InvalidRequest", "With SSE-C, the parts must have fewer distinct sizes")
-    composed = asked.node.compose([(it.cid, it.size) for it in parts])
+    composed = request.node.compose([(it.cid, it.size) for it in parts])
     new = upload.but(
-        at=asked.node.stamp_ms(), cid=composed["cid"], size=composed["size"], blocks=composed["blocks"],
+        at=request.node.stamp_ms(), cid=composed["cid"], size=composed["size"], blocks=composed["blocks"],
         replicas=composed["replicas"], etag=etag([bytes.fromhex(it.etag) for it in parts]),
         parts=sizes, sums=sums, part_sums=part_sums, upload=place.version,
         seal={**upload.seal, "size": sum(it.length for it in parts)} if upload.seal else {},
     )
-    written = backend.put(asked.bucket, new, check)
-    _clear(asked, place)
-    return _tell_completed(asked, written)
+    written = backend.put(request.bucket, new, check)
+    _clear(request, place)
+    return _completed_response(request, written)
 
 
-def _completed(asked: S3Request) -> Object | None:
+def _completed(request: S3Request) -> Object | None:
     """Return the object that this upload produced, for a client that retries after losing the response."""
-    _, (newest,) = asked.backend.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))
-    is_it = newest is not None and newest.upload and upload_id(newest.upload) == asked.query["uploadId"]
+    _, (newest,) = request.backend.bucket_and(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))
+    is_it = newest is not None and newest.upload and upload_id(newest.upload) == request.query["uploadId"]
     return newest if is_it else None
 
 
-def _tell_completed(asked: S3Request, written: Object) -> Response:
-    path = quote(asked.key if asked.address.is_by_host else f"{asked.bucket}/{asked.key}")
+def _completed_response(request: S3Request, written: Object) -> Response:
+    path = quote(request.key if request.address.is_by_host else f"{request.bucket}/{request.key}")
     return answer("CompleteMultipartUploadResult", [
-        ("Location", f"{asked.wsgi.scheme}://{asked.headers.get('host', '')}/{path}"), ("Bucket", asked.bucket),
-        ("Key", asked.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
+        ("Location", f"{request.wsgi.scheme}://{request.headers.get('host', '')}/{path}"), ("Bucket", request.bucket),
+        ("Key", request.key), ("ETag", f'"{written.etag}"'), *elements_with_type(written.sums),
     ], version_header(written))
 
 
-def _optional_key(asked: S3Request, upload: Object) -> CustomerKey | None:
+def _optional_key(request: S3Request, upload: Object) -> CustomerKey | None:
     """Return the upload's SSE-C key if the request has one. Raises S3Error for a different key.
 
     botocore encodes the key and adds its MD5 only for some operations, so a key without the MD5 counts as absent.
     """
-    if f"{sse_c.NAMES}key-md5" not in asked.headers:
+    if f"{sse_c.NAMES}key-md5" not in request.headers:
         return None
-    key = read_key(asked.headers)
+    key = read_key(request.headers)
     check_key(upload.seal, key)
     return key
 
@@ -216,44 +216,44 @@ def _check_size(headers: Mapping[str, str], size: int) -> None:
         raise S3Error("InvalidRequest", f"{SIZE} is not the sum of the parts, which is {size}")
 
 
-def abort(asked: S3Request) -> Response:
+def abort(request: S3Request) -> Response:
     """Handle AbortMultipartUpload."""
-    initiated = parse_date(asked.headers.get(INITIATED))
-    if initiated is None and INITIATED in asked.headers:
+    initiated = parse_date(request.headers.get(INITIATED))
+    if initiated is None and INITIATED in request.headers:
         raise S3Error("InvalidArgument", f"{INITIATED} must be an HTTP date", ArgumentName=INITIATED)
     try:
-        place, upload = _find(asked)
+        place, upload = _find(request)
     except S3Error as error:
         if initiated is None or error.code != "NoSuchUpload":
             raise
         return Response(status=204)
     if initiated not in (None, upload.modified):
         raise S3Error("PreconditionFailed", Condition=INITIATED)
-    _clear(asked, place)
+    _clear(request, place)
     return Response(status=204)
 
 
-def _clear(asked: S3Request, place: RowKey) -> None:
+def _clear(request: S3Request, place: RowKey) -> None:
     """Delete the upload's row, which makes its parts unreachable, and then delete the parts in batches."""
-    asked.node.change(Change(((place, None),)))
-    after = RowKey(rows.PART, asked.bucket, upload_id(place.version))
-    while found := asked.node.rows(after=after, limit=500, until=after.key + "\0", is_old_enough=True)["rows"]:
-        asked.node.change(Change(tuple((RowKey(*row[:4]), None) for row in found)))
+    request.node.change(Change(((place, None),)))
+    after = RowKey(rows.PART, request.bucket, upload_id(place.version))
+    while found := request.node.rows(after=after, limit=500, until=after.key + "\0", is_old_enough=True)["rows"]:
+        request.node.change(Change(tuple((RowKey(*row[:4]), None) for row in found)))
         after = RowKey(*found[-1][:4])
 
 
 # --- listings ----------------------------------------------------------------------------------------
 
-def parts(asked: S3Request) -> Response:
+def parts(request: S3Request) -> Response:
     """Handle ListParts."""
-    place, upload = _find(asked)
-    key = _optional_key(asked, upload)
-    after = whole(asked.query.get("part-number-marker") or "0", "part-number-marker")
-    most = min(whole(asked.query.get("max-parts") or "1000", "max-parts"), 1000)
-    found = [it for it in _parts(asked, place) if it.id > after]
+    place, upload = _find(request)
+    key = _optional_key(request, upload)
+    after = whole(request.query.get("part-number-marker") or "0", "part-number-marker")
+    most = min(whole(request.query.get("max-parts") or "1000", "max-parts"), 1000)
+    found = [it for it in _parts(request, place) if it.id > after]
     shown = found[:most]
     return answer("ListPartsResult", [
-        ("Bucket", asked.bucket), ("Key", asked.key), ("UploadId", upload_id(place.version)),
+        ("Bucket", request.bucket), ("Key", request.key), ("UploadId", upload_id(place.version)),
         ("PartNumberMarker", after), ("NextPartNumberMarker", shown[-1].id if shown else 0), ("MaxParts", most),
         ("IsTruncated", len(found) > most), ("Initiator", OWNER), ("Owner", OWNER), *upload_fields(upload),
         *(("Part", [
@@ -273,24 +273,24 @@ def upload_fields(upload: Object) -> list[tuple[str, str | None]]:
 
 # --- lookups by query parameter ----------------------------------------------------------------------
 
-def _upload_place(asked: S3Request, number: int) -> RowKey:
-    return RowKey(rows.UPLOAD, asked.bucket, asked.key, number)
+def _upload_place(request: S3Request, number: int) -> RowKey:
+    return RowKey(rows.UPLOAD, request.bucket, request.key, number)
 
 
-def _find(asked: S3Request) -> tuple[RowKey, Object]:
+def _find(request: S3Request) -> tuple[RowKey, Object]:
     """Look up the upload that the request names. Raises S3Error NoSuchUpload."""
-    text = asked.query.get("uploadId", "")
-    place = _upload_place(asked, upload_number(text))
-    _, (found,) = asked.backend.bucket_and(asked.bucket, place)
+    text = request.query.get("uploadId", "")
+    place = _upload_place(request, upload_number(text))
+    _, (found,) = request.backend.bucket_and(request.bucket, place)
     if found is None:
         raise S3Error("NoSuchUpload", UploadId=text)
     return place, found
 
 
-def _parts(asked: S3Request, upload: RowKey) -> list[Object]:
+def _parts(request: S3Request, upload: RowKey) -> list[Object]:
     found: list[Object] = []
-    after = RowKey(rows.PART, asked.bucket, upload_id(upload.version))
-    while some := asked.node.rows(after=after, limit=1000, until=after.key + "\0", is_old_enough=True)["rows"]:
+    after = RowKey(rows.PART, request.bucket, upload_id(upload.version))
+    while some := request.node.rows(after=after, limit=1000, until=after.key + "\0", is_old_enough=True)["rows"]:
         found += to_objects(some)
         after = RowKey(*some[-1][:4])
     return found
@@ -306,8 +306,8 @@ def upload_number(text: str) -> int:
     return int(text, 16) if _UPLOAD_ID.fullmatch(text) else 0
 
 
-def _part_number(asked: S3Request) -> int:
-    number = whole(asked.query.get("partNumber", ""), "partNumber")
+def _part_number(request: S3Request) -> int:
+    number = whole(request.query.get("partNumber", ""), "partNumber")
     if not 1 <= number <= MAX_PARTS:
         raise S3Error("InvalidArgument", f"Part numbers must be from 1 to {MAX_PARTS}", ArgumentName="partNumber")
     return number

@@ -19,25 +19,25 @@ HEADER = "x-amz-object-attributes"
 MAX_PARTS = 1000
 
 
-def attributes(asked: S3Request) -> Response:
+def attributes(request: S3Request) -> Response:
     """Return the attributes that the `x-amz-object-attributes` header selects."""
-    found = asked.backend.object(asked.bucket, asked.key, named_version(asked.query))
-    require_content(asked, found)
-    check_key(found.seal, read_key(asked.headers))
+    found = request.backend.object(request.bucket, request.key, named_version(request.query))
+    require_content(request, found)
+    check_key(found.seal, read_key(request.headers))
     known: dict[str, Any] = {
-        "ETag": found.etag, "Checksum": elements_with_type(found.sums) or None, "ObjectParts": _parts(asked, found),
+        "ETag": found.etag, "Checksum": elements_with_type(found.sums) or None, "ObjectParts": _parts(request, found),
         "StorageClass": found.storage_class, "ObjectSize": found.length,
     }
-    wanted = {name.strip() for name in asked.headers.get(HEADER, "").split(",")}
+    wanted = {name.strip() for name in request.headers.get(HEADER, "").split(",")}
     if not wanted <= known.keys():
         raise S3Error("InvalidArgument", f"{HEADER} must name any of {', '.join(known)}", ArgumentName=HEADER)
     headers = {"Last-Modified": found.validators["Last-Modified"], **version_header(found)}
     return answer("GetObjectAttributesResponse", [(name, known[name]) for name in known if name in wanted], headers)
 
 
-def _parts(asked: S3Request, found: Object) -> list[tuple[str, Any]] | None:
+def _parts(request: S3Request, found: Object) -> list[tuple[str, Any]] | None:
     after, most = (
-        whole(asked.headers.get(name) or str(default), name)
+        whole(request.headers.get(name) or str(default), name)
         for name, default in (("x-amz-part-number-marker", 0), ("x-amz-max-parts", MAX_PARTS))
     )
     if not (sizes := found.part_sizes):

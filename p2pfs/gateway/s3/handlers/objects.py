@@ -49,39 +49,39 @@ _BLANK = Object("", 0, 0, 0)
 
 # --- writing -----------------------------------------------------------------------------------------
 
-def put(asked: S3Request) -> Response:
+def put(request: S3Request) -> Response:
     """Handle PutObject."""
-    backend, check = asked.backend, write_check(asked.headers, asked.key)
-    described, key = describe(asked, asked.headers), read_key(asked.headers)
-    payload = asked.payload("MD5")
-    check_length(asked.headers, payload)
+    backend, check = request.backend, write_check(request.headers, request.key)
+    described, key = describe(request, request.headers), read_key(request.headers)
+    payload = request.payload("MD5")
+    check_length(request.headers, payload)
     if check is None:
-        backend.seen(asked.bucket)  # fail on a missing bucket before reading a long body
+        backend.seen(request.bucket)  # fail on a missing bucket before reading a long body
     else:
-        check(backend.bucket_and(asked.bucket, RowKey(rows.OBJECT, asked.bucket, asked.key))[1][0])
+        check(backend.bucket_and(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
     content = None
     if key is None and 0 < (payload.size or 0) <= MAX_SMALL:
-        content = Upload(asked.body, content=payload).whole()
+        content = Upload(request.body, content=payload).whole()
         kept = _checked(described.but(size=len(content)), payload)
     else:
-        kept = keep(asked, payload, described, key)
-    written = backend.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), check, content)
+        kept = keep(request, payload, described, key)
+    written = backend.put(request.bucket, kept.but(key=request.key, at=request.node.stamp_ms()), check, content)
     return Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written), **key_headers(key),
     })
 
 
-def keep(asked: S3Request, payload: Payload, described: Object, key: CustomerKey | None) -> Object:
+def keep(request: S3Request, payload: Payload, described: Object, key: CustomerKey | None) -> Object:
     """Store the body durably, without a pin or a row yet. Return `described` with the content's fields filled in."""
-    upload = Upload(asked.body, content=payload)
+    upload = Upload(request.body, content=payload)
     if key is not None:
-        return sse_c.keep(asked.node, upload.pieces, described, key)
-    return _checked(keep_plain(asked, upload.pieces, described), payload)
+        return sse_c.keep(request.node, upload.pieces, described, key)
+    return _checked(keep_plain(request, upload.pieces, described), payload)
 
 
-def keep_plain(asked: S3Request, pieces: Pieces, described: Object) -> Object:
+def keep_plain(request: S3Request, pieces: Pieces, described: Object) -> Object:
     """Like `keep`, for unencrypted content from any source. The ETag and checksums are not set."""
-    stored = asked.node.keep(pieces, {"pinned": False, "sha256": False})
+    stored = request.node.keep(pieces, {"pinned": False, "sha256": False})
     return described.but(
         cid=str(stored.cid), size=stored.size, blocks=stored.blocks, replicas=stored.replicas, seal={}
     )
@@ -107,17 +107,17 @@ def check_length(headers: Mapping[str, str], payload: Payload) -> None:
         raise S3Error("EntityTooLarge", MaxSizeAllowed=str(MAX_BYTES))
 
 
-def describe(asked: S3Request, headers: Mapping[str, str]) -> Object:
+def describe(request: S3Request, headers: Mapping[str, str]) -> Object:
     """Build an object's metadata from the request headers. Raises S3Error."""
     refuse_encryption(headers)
     acl = acls.of_headers(headers)
     if acl:
-        access.opening(asked, asked.backend.bucket(asked.bucket), acl)
+        access.opening(request, request.backend.bucket(request.bucket), acl)
     kept = {name: check_value(name, headers.get(key, "")) for key, name in KEPT_HEADERS.items()}
     kept["Content-Encoding"] = kept_encoding(headers)
     return _BLANK.but(
         headers={name: value for name, value in kept.items() if value}, meta=_metadata(headers), tags=_tags(headers),
-        lock=lock_documents.of_headers(headers, asked.node.stamp_ms()), acl=acl, storage=_storage_class(headers),
+        lock=lock_documents.of_headers(headers, request.node.stamp_ms()), acl=acl, storage=_storage_class(headers),
     )
 
 
@@ -164,19 +164,19 @@ def refuse_encryption(headers: Mapping[str, str]) -> None:
 
 # --- reading -----------------------------------------------------------------------------------------
 
-def get(asked: S3Request) -> Response:
+def get(request: S3Request) -> Response:
     """Handle GetObject and HeadObject."""
-    query = asked.query
-    if ENCRYPTION in asked.headers:
+    query = request.query
+    if ENCRYPTION in request.headers:
         raise S3Error("InvalidArgument", f"{ENCRYPTION} is only valid on writes", ArgumentName=ENCRYPTION)
     if version_id := query.get("versionId", ""):
-        found, data = asked.backend.object(asked.bucket, asked.key, version_id), None
+        found, data = request.backend.object(request.bucket, request.key, version_id), None
     else:
-        found, data = asked.backend.read(asked.bucket, asked.key, asked.method == "GET")
-    found = access.redact(asked, require_content(asked, found))
-    key = read_key(asked.headers)
+        found, data = request.backend.read(request.bucket, request.key, request.method == "GET")
+    found = access.redact(request, require_content(request, found))
+    key = read_key(request.headers)
     check_key(found.seal, key)
-    check_read(asked.headers, found)
+    check_read(request.headers, found)
     headers = {
         "Content-Type": "binary/octet-stream", **found.headers, **found.validators, "Accept-Ranges": "bytes",
         **version_header(found), **lock_documents.to_headers(found.lock), **key_headers(key),
@@ -186,8 +186,8 @@ def get(asked: S3Request) -> Response:
         headers[STORAGE_CLASS] = found.storage
     if found.tags:
         headers["x-amz-tagging-count"] = str(len(found.tags))
-    start, stop, status = select_range(asked, found, headers)
-    if asked.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
+    start, stop, status = select_range(request, found, headers)
+    if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
         if "partNumber" in query:
             headers |= checksum_headers(found.sums_of_part(int(query["partNumber"])))
         elif status == 200:
@@ -197,7 +197,7 @@ def get(asked: S3Request) -> Response:
             headers[KEPT_HEADERS[name.removeprefix("response-")]] = check_value(name, value)
     if data is not None and key is None:
         return Response(data[start:stop], status, headers)
-    return Response(Content(reader(asked, found, key), start, stop - start), status, headers)
+    return Response(Content(reader(request, found, key), start, stop - start), status, headers)
 
 
 def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
@@ -211,18 +211,20 @@ def _metadata_headers(meta: Mapping[str, str]) -> dict[str, str]:
     return headers
 
 
-def require_content(asked: S3Request, found: Object) -> Object:
+def require_content(request: S3Request, found: Object) -> Object:
     """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
     if not found.cid:
-        raise S3Error("MethodNotAllowed", headers=found.mark_headers, Method=asked.method, ResourceType="DeleteMarker")
+        raise S3Error(
+            "MethodNotAllowed", headers=found.mark_headers, Method=request.method, ResourceType="DeleteMarker"
+        )
     return found
 
 
-def reader(asked: S3Request, found: Object, key: CustomerKey | None) -> Read:
+def reader(request: S3Request, found: Object, key: CustomerKey | None) -> Read:
     """Return a function that reads ranges of the object, decrypting them if there is an SSE-C key."""
     if key is None:
-        return functools.partial(asked.node.read, CID.parse(found.cid))
-    return functools.partial(sse_c.read, asked.node, found, key)
+        return functools.partial(request.node.read, CID.parse(found.cid))
+    return functools.partial(sse_c.read, request.node, found, key)
 
 
 def checksum_headers(sums: Mapping[str, str]) -> dict[str, str]:

@@ -54,19 +54,19 @@ def known_sums(part: Object, key: CustomerKey | None) -> Sums:
 
 
 def verify(
-    asked: S3Request, upload: Object, chosen: Sequence[ChosenPart], parts: Sequence[Object], key: CustomerKey | None
+    request: S3Request, upload: Object, chosen: Sequence[ChosenPart], parts: Sequence[Object], key: CustomerKey | None
 ) -> tuple[Sums, list[str]]:
     """Check every checksum of a CompleteMultipartUpload; return the object's `sums` and `part_sums`.
 
     Raises S3Error InvalidPart, BadDigest, InvalidRequest.
     """
-    claims = _claims(asked.headers)
-    check_declared(upload, asked.headers, claims, "BadDigest")
-    name = algorithm_of(upload.sums) or named_algorithm(asked.headers) or next(iter(claims), "")
+    claims = _claims(request.headers)
+    check_declared(upload, request.headers, claims, "BadDigest")
+    name = algorithm_of(upload.sums) or named_algorithm(request.headers) or next(iter(claims), "")
     needed = {*claims, name} - {""} if not upload.seal else set(claims)
-    of_parts = [_verify_part(asked, it, part, needed, key) for it, part in zip(chosen, parts, strict=True)]
+    of_parts = [_verify_part(request, it, part, needed, key) for it, part in zip(chosen, parts, strict=True)]
     name = name or algorithm_of(of_parts[0])
-    kind = upload.sums.get("type") or asked.headers.get(TYPE, "").upper()
+    kind = upload.sums.get("type") or request.headers.get(TYPE, "").upper()
 
     def candidates(name: str) -> list[Sums]:
         digests = [Part(base64.b64decode(it[name]), part.length) for it, part in zip(of_parts, parts, strict=True)]
@@ -107,14 +107,16 @@ def _matching(name: str, claim: str, candidates: list[Sums]) -> Sums:
     raise S3Error("BadDigest", f"{ALGORITHMS[name].header} is not the checksum of the object")
 
 
-def _verify_part(asked: S3Request, chosen: ChosenPart, part: Object, needed: set[str], key: CustomerKey | None) -> Sums:
+def _verify_part(
+    request: S3Request, chosen: ChosenPart, part: Object, needed: set[str], key: CustomerKey | None
+) -> Sums:
     """Verify the client's checksums of a part. Return the part's checksums, including those in `needed`."""
     claims = {name: value for name, value in chosen.checksums.items() if value}
     sums = known_sums(part, key)
     if missing := (needed | claims.keys()) - sums.keys():
         if part.seal and key is None:
             raise S3Error("InvalidRequest", "Checksums of an encrypted upload cannot be verified without its key")
-        sums = sums | checksums_of(asked, part, key, sorted(missing))
+        sums = sums | checksums_of(request, part, key, sorted(missing))
     for name, value in claims.items():
         if value != sums[name]:
             raise S3Error("InvalidPart", f"{ALGORITHMS[name].element} is not the checksum of the part",

@@ -40,16 +40,16 @@ class Limits(NamedTuple):
     most: int = MAX_BYTES
 
 
-def read_form(asked: S3Request) -> None:
+def read_form(request: S3Request) -> None:
     """Read the fields before the file, verify their signature, and make them the request's inputs. Raises S3Error."""
-    form = Form(asked.body, asked.headers.get("content-type", ""))
+    form = Form(request.body, request.headers.get("content-type", ""))
     if not SIGNING.isdisjoint(form.fields):
-        asked.sign(signing.read_form(form.fields))
-        _refuse_unsigned(asked.headers, form)
+        request.sign(signing.read_form(form.fields))
+        _refuse_unsigned(request.headers, form)
     key = form.fields.get("key", "").replace("${filename}", form.filename)
     if not key:
         raise S3Error("InvalidArgument", "Bucket POST must contain a field named 'key'", ArgumentName="key")
-    asked.adopt_form(form, check_key(key))
+    request.adopt_form(form, check_key(key))
 
 
 def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
@@ -60,21 +60,25 @@ def _refuse_unsigned(headers: Mapping[str, str], form: Form) -> None:
                       HeadersNotSigned=", ".join(sorted(unsigned)))
 
 
-def post(asked: S3Request) -> Response:
+def post(request: S3Request) -> Response:
     """Handle PostObject. `read_form` must have been called first."""
-    assert asked.form is not None
-    fields, limits = asked.form.fields, Limits()
+    assert request.form is not None
+    fields, limits = request.form.fields, Limits()
     if not SIGNING.isdisjoint(fields):
-        limits = check_policy(fields["policy"], {**fields, "bucket": asked.bucket, "key": asked.key}, datetime.now(UTC))
-    if fields.get("bucket", asked.bucket) != asked.bucket:
+        limits = check_policy(
+            fields["policy"], {**fields, "bucket": request.bucket, "key": request.key}, datetime.now(UTC)
+        )
+    if fields.get("bucket", request.bucket) != request.bucket:
         raise S3Error("InvalidArgument", "The form names a different bucket than its URL", ArgumentName="bucket")
     redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
-    described, key = describe(asked, asked.headers), read_key(asked.headers)
-    asked.backend.bucket(asked.bucket)
-    sums = {name: value for name, value in asked.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
-    kept = keep(asked, Payload(_Limited(asked.form, limits), sums, None, ("MD5",)), described, key)
-    written = asked.backend.put(asked.bucket, kept.but(key=asked.key, at=asked.node.stamp_ms()), lambda newest: None)
-    return _respond(asked, written, redirect, fields.get("success_action_status", ""))
+    described, key = describe(request, request.headers), read_key(request.headers)
+    request.backend.bucket(request.bucket)
+    sums = {name: value for name, value in request.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
+    kept = keep(request, Payload(_Limited(request.form, limits), sums, None, ("MD5",)), described, key)
+    written = request.backend.put(
+        request.bucket, kept.but(key=request.key, at=request.node.stamp_ms()), lambda newest: None
+    )
+    return _respond(request, written, redirect, fields.get("success_action_status", ""))
 
 
 class _Limited:
@@ -138,16 +142,16 @@ def _condition(it: Any) -> tuple[str, Any, Any]:
     return kind, name[1:].lower(), value
 
 
-def _respond(asked: S3Request, written: Object, redirect: str, status: str) -> Response:
-    bucket_url = f"{asked.wsgi.scheme}://{asked.headers.get('host', '')}{asked.path.rstrip('/')}"
-    etag, location = written.validators["ETag"], f"{bucket_url}/{quote(asked.key)}"
+def _respond(request: S3Request, written: Object, redirect: str, status: str) -> Response:
+    bucket_url = f"{request.wsgi.scheme}://{request.headers.get('host', '')}{request.path.rstrip('/')}"
+    etag, location = written.validators["ETag"], f"{bucket_url}/{quote(request.key)}"
     headers = {"ETag": etag, "Location": location, **version_header(written)}
     if redirect:
         url, hash, fragment = quote(redirect, safe=string.punctuation).partition("#")
-        query = urlencode({"bucket": asked.bucket, "key": asked.key, "etag": etag})
+        query = urlencode({"bucket": request.bucket, "key": request.key, "etag": etag})
         location = f"{url}{'&' if '?' in url else '?'}{query}{hash}{fragment}"
         return Response(status=303, headers={**headers, "Location": location})
     if status == "201":
-        result = [("Location", location), ("Bucket", asked.bucket), ("Key", asked.key), ("ETag", etag)]
+        result = [("Location", location), ("Bucket", request.bucket), ("Key", request.key), ("ETag", etag)]
         return Response(document("PostResponse", result, namespace=""), 201, headers, content_type="application/xml")
     return Response(status=200 if status == "200" else 204, headers=headers)

@@ -52,7 +52,9 @@ class Node:
         self.asked.append(verb)
         if self.is_old:
             raise errors.UnknownVerb("READS")
-        found = [(cid, BLOCKS[cid.multihash]) for cid in block_batch.unpack_cids(body, block_batch.MOST)]
+        found = [
+            (cid, BLOCKS[cid.multihash]) for cid in block_batch.unpack_cids(body, block_batch.MAX_BLOCKS_PER_BATCH)
+        ]
         return block_batch.pack(
             (cid, b"other" if block in self.wrong else block) for cid, block in found if block not in self.left_out
         )

@@ -16,7 +16,7 @@ from p2pfs.core.protocol import block_batch, wire
 
 CIDS = st.binary(max_size=8).map(lambda data: CID(RAW, multihash(SHA2_256, data)))
 CID_TEXT = str(CID(RAW, multihash(SHA2_256, b"x"))).encode()
-BLOCKS = st.lists(st.tuples(CIDS, st.binary(max_size=200)), max_size=block_batch.MOST)
+BLOCKS = st.lists(st.tuples(CIDS, st.binary(max_size=200)), max_size=block_batch.MAX_BLOCKS_PER_BATCH)
 OUTCOMES = st.lists(
     st.none() | st.integers(0, 10**20 - 1)
     | st.builds(errors.NoSpace, st.text(max_size=20)) | st.builds(errors.Corrupt, st.text(max_size=20)), min_size=1,
@@ -34,7 +34,7 @@ def test_what_weighs_no_more_than_a_batch_may_fits_into_a_message_and_is_taken()
         cid = CID(RAW, multihash(SHA2_256, bytes(size)))
         body = block_batch.pack([(cid, bytes(size))] * count)
         assert len(body) <= block_batch.BYTES < wire.MAX_MESSAGE
-        assert len(block_batch.unpack(memoryview(body))) == count <= block_batch.MOST
+        assert len(block_batch.unpack(memoryview(body))) == count <= block_batch.MAX_BLOCKS_PER_BATCH
 
 
 @given(st.lists(st.tuples(CIDS, st.integers(0, 10**20 - 1)), min_size=1, max_size=20))
@@ -77,7 +77,7 @@ def test_any_bytes_are_taken_or_refused(body: bytes) -> None:
 @pytest.mark.parametrize(("body", "what"), [
     (CID_TEXT + b" 3\nab", "a block of 3 bytes in a body of"),
     (CID_TEXT + b" %d\n" % (wire.MAX_SMALL + 1) + bytes(wire.MAX_SMALL + 1), "at most 65536"),
-    ((CID_TEXT + b" 0\n") * (block_batch.MOST + 1), "over 128 blocks"),
+    ((CID_TEXT + b" 0\n") * (block_batch.MAX_BLOCKS_PER_BATCH + 1), "over 128 blocks"),
     (CID_TEXT + b" 3", "is not CID and length"),
     (b"nonsense 3\nabc", "is not a CID"),
     (b"x" * 1000, "is not CID and length"),
@@ -88,5 +88,5 @@ def test_what_breaks_a_limit_is_refused(body: bytes, what: str) -> None:
 
 
 def test_a_long_reason_is_cut_so_that_the_answer_stays_a_message() -> None:
-    outcomes = [errors.NoSpace("ü" * 10_000)] * block_batch.MOST
+    outcomes = [errors.NoSpace("ü" * 10_000)] * block_batch.MAX_BLOCKS_PER_BATCH
     assert len(block_batch.format_outcomes(outcomes)) < wire.MAX_MESSAGE

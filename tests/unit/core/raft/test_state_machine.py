@@ -32,7 +32,7 @@ from p2pfs.core.raft.state_machine import (
     Step,
     Write,
 )
-from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters, wanted_keepers
+from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters, wanted_voters
 
 A, B, C, D = "a/1", "b/1", "c/1", "d/1"
 TIMING = RaftTiming()
@@ -247,7 +247,7 @@ def test_the_choice_ends_and_never_sends_a_living_keeper_away() -> None:
 
 
 def test_keepers_are_chosen_by_number_zone_and_need() -> None:
-    assert [wanted_keepers(count) for count in (1, 2, 3, 6, 7, 100)] == [1, 2, 3, 3, 5, 5]
+    assert [wanted_voters(count) for count in (1, 2, 3, 6, 7, 100)] == [1, 2, 3, 3, 5, 5]
     rows = [VoterCandidate(A, "x"), VoterCandidate(B, "x"), VoterCandidate(C, "y"), VoterCandidate(D, "z")]
     assert next_voters((A,), rows) == (A, C)
     assert next_voters((A, C), rows) == (A, C, D)

@@ -446,7 +446,7 @@ def test_who_was_told_of_and_answers_is_a_member() -> None:
     membership = table(row("a"))
     membership.merge(0.0, [row("new"), row("ghost")], "a")
     for _ in range(2):
-        target = membership.next_stranger(0.0)
+        target = membership.next_unauthenticated(0.0)
         assert target is not None
         if target.id == "new":
             membership.merge(0.1, [row("new")], "new")
@@ -454,12 +454,12 @@ def test_who_was_told_of_and_answers_is_a_member() -> None:
         else:
             membership.probe_failed(0.1, "ghost")
             assert membership.indirect_failed(0.1, "ghost") == []
-    assert membership.next_stranger(0.2) is None
+    assert membership.next_unauthenticated(0.2) is None
     assert {one.id for one in membership.members()} == {"me", "a", "new"}
     assert len(membership._unconfirmed) == 0
     assert [told.row.id for told in membership.unmet()] == ["ghost"], "it may exist: nothing is collected meanwhile"
     membership.merge(500.0, [row("ghost")], "a")
-    membership.next_stranger(500.0)
+    membership.next_unauthenticated(500.0)
     membership.indirect_failed(500.0, "ghost")
     membership.tick(1000.0)
     assert len(membership.unmet()) == 1
@@ -470,7 +470,7 @@ def test_who_was_told_of_and_answers_is_a_member() -> None:
 def test_who_was_not_reached_and_comes_by_itself_is_met() -> None:
     membership = table(row("a"))
     membership.merge(0.0, [row("new")], "a")
-    membership.next_stranger(0.0)
+    membership.next_unauthenticated(0.0)
     membership.indirect_failed(0.5, "new")
     membership.merge(1.0, [row("new")], "new")
     assert membership.unmet() == []
@@ -482,7 +482,7 @@ def test_who_was_struck_holds_nothing_up_though_somebody_who_was_off_still_tells
     news = [([row("d")], "was-off"), ([row("d", "left")], "a")]
     for rows, teller in news if is_told_first else reversed(news):
         membership.merge(0.0, rows, teller)
-    while (target := membership.next_stranger(0.1)) is not None:
+    while (target := membership.next_unauthenticated(0.1)) is not None:
         membership.indirect_failed(0.2, target.id)
     assert membership.unmet() == []
     membership.merge(0.3, [row("d", incarnation=2)], "was-off")
@@ -493,7 +493,7 @@ def test_who_cannot_be_met_is_remembered_within_bounds() -> None:
     membership = table(row("evil"), timing=SwimTiming(max_members=20))
     for number in range(100):
         membership.merge(0.0, ghosts(1, number), "evil")
-        membership.next_stranger(0.0)
+        membership.next_unauthenticated(0.0)
         membership.indirect_failed(0.0, f"ghost{number}")
     assert len(membership.unmet()) == 20
 
@@ -501,7 +501,7 @@ def test_who_cannot_be_met_is_remembered_within_bounds() -> None:
 def test_a_helper_can_vouch_for_whom_another_one_told_of() -> None:
     membership = table(row("teller"), row("helper"))
     membership.merge(0.0, [row("new")], "teller")
-    assert membership.next_stranger(0.0) == row("new")
+    assert membership.next_unauthenticated(0.0) == row("new")
     assert [one.id for one in membership.probe_failed(0.1, "new")] == ["helper"], "not who told of it"
     assert [change.new for change in membership.indirect_ok(0.1, "new")] == ["alive"]
     assert membership.get("new") == row("new")
@@ -510,7 +510,7 @@ def test_a_helper_can_vouch_for_whom_another_one_told_of() -> None:
 def test_a_stall_loses_no_place_on_the_list() -> None:
     membership = table(row("a"))
     membership.merge(0.0, [row("new")], "a")
-    membership.next_stranger(0.0)
+    membership.next_unauthenticated(0.0)
     membership.tick(100.0)
     membership.indirect_failed(100.0, "new")
     assert len(membership._unconfirmed) == 0

@@ -56,7 +56,7 @@ class FakeNode:
 
 def visitor(node: FakeNode, anonymous: str) -> Client:
     site = Router(cast("NodeClient", node))
-    site.admission = Authenticator(cast("NodeClient", node), anonymous)
+    site.authenticator = Authenticator(cast("NodeClient", node), anonymous)
     return Client(site)
 
 

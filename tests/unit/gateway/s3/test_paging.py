@@ -10,7 +10,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from p2pfs.gateway.s3.error_codes import S3Error
-from p2pfs.gateway.s3.paging import ListRequest, Page, page, token, wish_v1, wish_v2, wish_versions
+from p2pfs.gateway.s3.paging import ListRequest, Page, page, parse_list_v1, parse_list_v2, parse_list_versions, token
 
 
 class Row(NamedTuple):
@@ -70,7 +70,7 @@ def test_all_pages_are_the_whole(keys: set[str], prefix: str, delimiter: str, si
         entries += entries_of(found)
         if not found.is_truncated:
             break
-        wish = wish_v2({"continuation-token": token(found.next_marker), "prefix": prefix, "delimiter": delimiter,
+        wish = parse_list_v2({"continuation-token": token(found.next_marker), "prefix": prefix, "delimiter": delimiter,
                         "max-keys": str(size)})
     assert entries == naive(keys, ListRequest(prefix, delimiter))[0]
 
@@ -104,13 +104,13 @@ def test_a_key_is_looked_for_with_one_question() -> None:
 
 
 def test_what_requests_ask_for() -> None:
-    assert wish_v1({"marker": "m", "prefix": "p", "delimiter": "/", "max-keys": "5000"}) == ListRequest(
+    assert parse_list_v1({"marker": "m", "prefix": "p", "delimiter": "/", "max-keys": "5000"}) == ListRequest(
         "p", "/", "m", 1000
     )
-    assert wish_v2({"start-after": "s", "max-keys": "0"}) == ListRequest("", "", "s", 0)
-    assert wish_v2({"start-after": "s", "continuation-token": token("ü/")}).marker == "ü/"
-    assert wish_v2({"start-after": "s", "continuation-token": ""}).marker == "s"
-    assert wish_versions({"key-marker": "k", "version-id-marker": "null"}).marker == "k"
+    assert parse_list_v2({"start-after": "s", "max-keys": "0"}) == ListRequest("", "", "s", 0)
+    assert parse_list_v2({"start-after": "s", "continuation-token": token("ü/")}).marker == "ü/"
+    assert parse_list_v2({"start-after": "s", "continuation-token": ""}).marker == "s"
+    assert parse_list_versions({"key-marker": "k", "version-id-marker": "null"}).marker == "k"
 
 
 @pytest.mark.parametrize("query", [
@@ -119,9 +119,9 @@ def test_what_requests_ask_for() -> None:
 ])
 def test_what_cannot_be_request_for(query: dict[str, str]) -> None:
     with pytest.raises(S3Error, match="InvalidArgument"):
-        wish_v2(query)
+        parse_list_v2(query)
 
 
 def test_a_version_marker_needs_a_key_marker() -> None:
     with pytest.raises(S3Error, match="InvalidArgument"):
-        wish_versions({"version-id-marker": "null"})
+        parse_list_versions({"version-id-marker": "null"})

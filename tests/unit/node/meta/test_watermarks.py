@@ -70,10 +70,10 @@ def test_nothing_is_known_of_a_catalog_that_was_begun_anew_since_it_was_compared
 def test_notes_that_were_read_before_a_catalog_was_begun_anew_are_not_taken_for_its_own(catalog: Catalog) -> None:
     catalog.remember(f"{COMPARED}a", "5")
     made = opened(catalog)
-    run, made._pinning.run = made._pinning.run, lambda *job: begun_anew(*job)  # type: ignore[method-assign]
+    run, made._replicated_catalog.run = made._replicated_catalog.run, lambda *job: begun_anew(*job)  # type: ignore[method-assign]
 
     def begun_anew(*job: Any) -> Any:
-        made._pinning.run = run  # type: ignore[method-assign]
+        made._replicated_catalog.run = run  # type: ignore[method-assign]
         found = run(*job)
         catalog.remember(f"{COMPARED}a", "0")
         catalog.quarantined = Path("quarantine/catalog.sqlite.1")
@@ -92,7 +92,7 @@ def test_notes_about_thousands_of_members_are_one_write(catalog: Catalog) -> Non
 
 
 def test_a_node_tells_of_the_latest_and_learns_of_so_many(catalog: Catalog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watermarks, "MOST", 3)
+    monkeypatch.setattr(watermarks, "MAX_WATERMARKS", 3)
     made = opened(catalog)
     made.note("a", NOW_MS, {f"c{number}": number + 1 for number in range(9)}, None)
     assert made.seen() == {"c1": 2, "c2": 3, "a": NOW_MS}
@@ -124,7 +124,7 @@ def test_times_that_are_still_to_come_count_for_nothing_and_are_forgotten(catalo
 def test_what_a_member_tells_is_checked() -> None:
     assert parse_seen(b'{"changed":0}') is None
     assert parse_seen(b'{"seen":{"a":1}}') == {"a": 1}
-    most = {str(number): number for number in range(watermarks.MOST)}
+    most = {str(number): number for number in range(watermarks.MAX_WATERMARKS)}
     assert parse_seen(json.dumps({"seen": most}).encode()) == most
     bad_times = [{"a": ms} for ms in (-1, 1.0, True, 10**15, "1", None)]
     for bad in ([], 3, {"a b": 1}, {"": 1}, most | {"x": 1}, *bad_times):

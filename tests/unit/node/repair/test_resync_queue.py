@@ -72,7 +72,7 @@ def test_a_block_in_work_is_not_handed_out_again_by_a_comparison() -> None:
 
 
 def test_what_is_more_than_can_be_remembered_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resync_queue, "MOST", 3)
+    monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 3)
     work = ResyncQueue()
     lives = [live(number) for number in range(10)]
     work.add(lives)
@@ -122,7 +122,7 @@ def test_what_cannot_be_had_keeps_nothing_else_from_being_tried(
     monkeypatch: pytest.MonkeyPatch, parts: list[int], most: int, why: str
 ) -> None:
     """`most`: blocks that can be tried until the next comparison, which comes soon."""
-    monkeypatch.setattr(resync_queue, "MOST", 3)
+    monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 3)
     work = ResyncQueue()
     missing = [in_part(part, number) for number, part in enumerate(parts)]
     tried: set[Live] = set()
@@ -143,7 +143,7 @@ def test_without_much_missing_what_fails_slowly_keeps_its_turn_over_comparisons(
 
 
 def test_what_was_set_aside_is_forgotten_first_and_still_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(resync_queue, "MOST", 2)
+    monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 2)
     work = ResyncQueue()
     work.add([in_part(0), in_part(1)])
     work.set_aside(work.take() or live(0), "failed")

@@ -42,8 +42,8 @@ def test_a_rule_is_read_whole() -> None:
 def test_the_first_that_fits_counts(origin: str, method: str, headers: str, number: int | None) -> None:
     more = "<AllowedHeader>X-Amz-*</AllowedHeader><AllowedHeader>content-type</AllowedHeader>"
     found = rules(rule("https://a.example"), rule("*", "PUT", more), rule("https://*.a.example"))
-    asked = {"origin": origin, "access-control-request-method": method, "access-control-request-headers": headers}
-    assert find(found, asked) == (None if number is None else found[number])
+    request = {"origin": origin, "access-control-request-method": method, "access-control-request-headers": headers}
+    assert find(found, request) == (None if number is None else found[number])
 
 
 @pytest.mark.parametrize(("text", "code"), [

@@ -42,8 +42,8 @@ def test_pages_together_are_all_of_it(counts: dict[str, int], most: int) -> None
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(list_uploads, "PAGE", 5)
         while True:
-            asked = SimpleNamespace(backend=Shelves(counts), bucket="b", query=query)
-            page = ElementTree.fromstring(cast(bytes, list_uploads.listing(cast(S3Request, asked)).content))
+            request = SimpleNamespace(backend=Shelves(counts), bucket="b", query=query)
+            page = ElementTree.fromstring(cast(bytes, list_uploads.listing(cast(S3Request, request)).content))
             here = [(it.findtext(NS + "Key", ""), it.findtext(NS + "UploadId", "")) for it in page.iter(NS + "Upload")]
             found += here
             if page.findtext(NS + "IsTruncated") == "false":

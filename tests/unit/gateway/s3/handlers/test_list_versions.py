@@ -50,8 +50,8 @@ class Shelves:
 
 def ask(backend: Shelves, **query: str) -> ElementTree.Element:
     words = {name.replace("_", "-"): text for name, text in query.items()}
-    asked = SimpleNamespace(backend=backend, bucket="b", query=words, headers={})
-    return ElementTree.fromstring(cast(bytes, list_versions.listing(cast(S3Request, asked)).content))
+    request = SimpleNamespace(backend=backend, bucket="b", query=words, headers={})
+    return ElementTree.fromstring(cast(bytes, list_versions.listing(cast(S3Request, request)).content))
 
 
 def shown(page: ElementTree.Element) -> list[tuple[str, ...]]:
