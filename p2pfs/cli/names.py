@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.cli.context import Call, counted, number, plain, size, sized
 from p2pfs.cli.ls_command import date
 from p2pfs.cli.ls_command import ls as ls
-from p2pfs.cli.output import one_line
+from p2pfs.cli.output import mentions, one_line
 from p2pfs.crypt import without_key
 
 if TYPE_CHECKING:
@@ -140,6 +140,6 @@ def each(call: Call, one: Callable[[str], None]) -> int:
                 one(ref)
         except errors.P2pfsError as error:
             shown = without_key(ref)
-            call.output.error(error if shown in str(error) else type(error)(f"{shown}: {error}"))
+            call.output.error(error if mentions(error, shown) else type(error)(f"{shown}: {error}"))
             worst = max(worst, error.exit_code)
     return worst

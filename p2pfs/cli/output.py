@@ -6,6 +6,7 @@ import contextlib
 import io
 import json
 import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
@@ -159,3 +160,8 @@ def require_stdout() -> None:
 def silence_stdout() -> None:
     """Redirect standard output to /dev/null after a failure, so that buffered data does not fail again at exit."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
+
+
+def mentions(error: Exception, name: str) -> bool:
+    """Whether the message has this name as a whole word, so that it needs no prefix."""
+    return re.search(rf"(?<!\w){re.escape(name)}(?!\w)", str(error)) is not None

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.cli.context import Call, counted, number, plain, size
+from p2pfs.cli.output import mentions
 
 if TYPE_CHECKING:
     from p2pfs.core.file_selection import LeftOut
@@ -128,7 +129,7 @@ def for_each(call: Call, paths: list[str], one: Callable[[str], None]) -> int:
             with call.in_time():
                 one(path)
         except errors.P2pfsError as error:
-            is_named = len(paths) == 1 or path in str(error)
+            is_named = len(paths) == 1 or mentions(error, path)
             call.output.error(error if is_named else type(error)(f"{path}: {error}"))
             worst = max(worst, error.exit_code)
     return worst

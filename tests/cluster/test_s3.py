@@ -207,7 +207,7 @@ def test_a_quota_holds_for_all_doors(served: tuple[Cluster, list[int]], door: S3
         assert door("PUT", "/narrow/large", b"x" * size).outcome == (403, "QuotaExceeded")
     (tmp_path / "f").write_bytes(b"y" * MIB)
     refused = node.cli("store", str(tmp_path / "f"), "--name=s3://narrow/f", check=False)
-    assert refused.returncode == 6 and "quota would be exceeded" in refused.stderr
+    assert refused.returncode == 6 and "would exceed its quota" in refused.stderr
     assert node.json("s3", "quota", "narrow", "none")[0]["quota"] == 0
     assert door("PUT", "/narrow/large", b"x" * 2 * MIB).status == 200
 

@@ -243,7 +243,7 @@ def test_one_replica_alone_needs_no_other_option(ini: Write) -> None:
     assert load(None, ["cluster.replicas=4"], {}).cluster.write_quorum == 2
     path = ini("[cluster]\nreplicas = 1\nwrite_quorum = 2\n")
     assert f"{path} line 3: " in refused(path=path)
-    assert "write write_quorum = 1" in refused(path=path)
+    assert "set write_quorum = 1" in refused(path=path)
 
 
 @pytest.mark.parametrize("between", ["# b:1", "  # b:1", "", "  "])
@@ -488,8 +488,8 @@ def test_what_the_environment_overrules_in_the_file_is_named(ini: Write) -> None
         "P2PFS_NODE_DATA_DIR": "/var/lib/p2pfs", "P2PFS_NODE_CONTROL_MODE": "0660", "P2PFS_CLUSTER_REPLICAS": "2"
     }
     assert overruled(str(path), [], environ) == [
-        f"{path} line 2: node.data_dir = /srv/disk does not hold: "
-        "environment variable P2PFS_NODE_DATA_DIR says /var/lib/p2pfs"
+        f"{path} line 2: node.data_dir = /srv/disk is overridden: "
+        "environment variable P2PFS_NODE_DATA_DIR sets /var/lib/p2pfs"
     ], "a default that init wrote down is nobody's wish"
     assert overruled(str(path), ["node.data_dir=/srv/disk"], environ) == [], "-o holds against both"
     assert "ssss" not in "".join(overruled(str(path), [], {"P2PFS_CLUSTER_SECRET": "t" * 40}))

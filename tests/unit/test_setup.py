@@ -87,7 +87,7 @@ def test_a_node_with_a_disk_of_its_own_is_told_to_write_down_its_id(
         remind_of_id(config.load(None, [f"node.data_dir={tmp_path}", f"node.id={id}"], {}), "n1")
     monkeypatch.setattr(os, "stat", lambda path: look("/"))
     remind_of_id(config.load(None, [f"node.data_dir={tmp_path}"], {}), "n1")
-    assert caplog.text.count("write `id = n1` below [node]") == 1
+    assert caplog.text.count("set `id = n1` under [node]") == 1
 
 
 def test_init_that_was_cut_off_can_be_begun_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,7 +110,7 @@ def test_init_that_was_cut_off_can_be_begun_again(tmp_path: Path, monkeypatch: p
 
 def test_init_without_a_known_port_prints_no_token(tmp_path: Path) -> None:
     lines = init(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}", "node.listen=127.0.0.1:0"])
-    assert not any("join" in line for line in lines)
+    assert not any("p2pfs-join-" in line or "p2pfs-node join" in line for line in lines)
 
 
 # --- join ------------------------------------------------------------------------------------------------

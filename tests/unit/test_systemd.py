@@ -50,7 +50,7 @@ def test_nobody_listens() -> None:
 
 def test_a_gone_or_strange_manager_is_logged_and_survived(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     Notifier({"NOTIFY_SOCKET": str(tmp_path / "gone")}).ready("x")
-    assert "cannot tell systemd READY=1" in caplog.text
+    assert "cannot notify systemd of READY=1" in caplog.text
     Notifier({"NOTIFY_SOCKET": "vsock:2:1234"}).ready("x")
     assert "vsock:2:1234" in caplog.text
 

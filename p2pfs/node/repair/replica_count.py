@@ -26,7 +26,7 @@ class GivenUp(NamedTuple):
     """The result of trying to drop surplus blocks."""
 
     done: set[Multihash]
-    """The blocks that were dropped, and the branches that qualified. Branches are never dropped."""
+    """The blocks that were dropped, and the branches that qualified. Branches are never dropped as surplus."""
     lacking: dict[Multihash, set[str]]
     """For each remaining block, the ids of the owners that are not known to have it."""
 

@@ -209,7 +209,7 @@ def test_a_drain_is_refused_when_too_few_would_remain(tmp_path: Path) -> None:
     with nodes(tmp_path, 2) as cluster:
         refused = cluster[1].cli("drain", check=False)
         assert refused.returncode == 8
-        assert "2 copies" in refused.stderr
+        assert "2 replicas" in refused.stderr
         assert "node-a" in refused.stderr
         assert not cluster[1].json("status", check=False)[0]["is_draining"]
         assert state(cluster[0], cluster[1]) == "alive"

@@ -40,7 +40,7 @@ def test_who_votes_stays_though_it_never_asked() -> None:
 def test_the_first_bucket_says_whom_it_waits_for() -> None:
     raft_cluster = raft_cluster_of("a", "b", "c", voters=())
     cast(Any, raft_cluster._raft_node.cluster).live_peers = list
-    with pytest.raises(errors.Unready, match=r"bucket.* node-b, node-c .*\(forget\)"):
+    with pytest.raises(errors.Unready, match=r"bucket.* node-b, node-c .*p2pfs-cli forget"):
         raft_cluster.need()
 
 
