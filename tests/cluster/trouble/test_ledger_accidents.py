@@ -224,12 +224,17 @@ def test_what_only_a_discarded_history_had_is_kept_until_the_operator_decides(tm
             put(a, {"key0": b"overwritten %d" % number})
         put(a, {"only": b"only here"})
         assert s3(a)("DELETE", "/bkt/key1").status == 204
+        term = a.metric("p2pfs_raft_term")
         stop_all(cluster)
         for path, data in snapshot.items():  # as a snapshot of the machine: inodes and ctimes are as they were
             if path.suffix != ".reserve":
                 path.write_bytes(data)
         b.start(), c.start()
         put(b, {"early": b"early"})
+        while b.metric("p2pfs_raft_term") <= term:  # otherwise a can win an election, and its history prevails
+            b.stop(), c.stop()
+            b.start(), c.start()
+            put(b, {"early": b"early"})
         a.start()
         assert get(a, "key0") == body(0), "it never answers from its own history"
         put(b, {f"new{number}": body(100 + number) for number in range(20)})
