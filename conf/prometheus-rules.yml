@@ -1,5 +1,5 @@
-# Alert rules for Prometheus: name this file under `rule_files` (docs/MONITORING.md, Alerts). `runbook` names the page
-# and section that says more. Thresholds that depend on a node's configuration come from the node itself.
+# Alert rules for Prometheus: list this file under `rule_files` (docs/MONITORING.md, Alerts). `runbook` names the relevant
+# section of the manual. Thresholds that depend on a node's configuration come from the node itself.
 groups:
   - name: p2pfs
     rules:
@@ -8,8 +8,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} blocks are on no member"
-          description: "`p2pfs-cli status` names the files. Store them again, only what is missing is sent; or bring back a disk that had them."
+          summary: "no member has {{ $value }} blocks"
+          description: "`p2pfs-cli status` lists the affected files. Store them again (only missing blocks are sent), or restore a disk that had them."
           runbook: docs/OPERATIONS.md#a-bad-block
 
       - alert: P2pfsLastCopies
@@ -17,8 +17,8 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} blocks have one copy that can be reached, or none"
-          description: "Bring back the members that are away (`p2pfs-cli peers`), and switch no other node off: `p2pfs-cli can-stop` says which are needed."
+          summary: "{{ $value }} blocks have at most one reachable replica"
+          description: "Start the members that are dead (`p2pfs-cli peers`). Run `p2pfs-cli can-stop` before you stop another node."
           runbook: docs/OPERATIONS.md#a-node-dies
 
       - alert: P2pfsTooFewCopies
@@ -26,8 +26,8 @@ groups:
         for: 3h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} blocks have had fewer copies than wanted for hours"
-          description: "Copies come back by themselves some 10 minutes after a node died. `p2pfs-cli status` says what holds that up: most often a full disk, or too few nodes."
+          summary: "{{ $value }} blocks have been under-replicated for hours"
+          description: "Repair starts about 10 minutes after a node dies. `p2pfs-cli status` shows what blocks it, usually a full disk or too few nodes."
           runbook: docs/OPERATIONS.md#a-node-dies
 
       - alert: P2pfsNodeDown
@@ -35,8 +35,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "There: `p2pfs-cli doctor` says what is wrong, `journalctl -u p2pfs-node -p warning` what the node said last. The others make its copies again after 10 minutes, if there are enough of them."
+          summary: "{{ $labels.instance }} does not respond"
+          description: "On that machine, run `p2pfs-cli doctor` and `journalctl -u p2pfs-node -p warning`. After 10 minutes its replicas are rebuilt, if there is a spare node."
           runbook: docs/MONITORING.md#something-is-wrong
 
       - alert: P2pfsMemberAway
@@ -44,8 +44,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} members are away"
-          description: "`p2pfs-cli peers` names them. Start them; one that will not come back is struck by `p2pfs-cli forget NAME`: nothing is collected until then."
+          summary: "{{ $value }} members are dead"
+          description: "`p2pfs-cli peers` lists them. Start them, or run `p2pfs-cli forget NAME` for one that will not return. Garbage collection is paused until then."
           runbook: docs/OPERATIONS.md#a-node-dies
 
       - alert: P2pfsDiskFails
@@ -53,17 +53,17 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "the disk of {{ $labels.instance }} takes nothing"
-          description: "`p2pfs-cli peers` says why. Look at `dmesg` there; stop the node, mend and mount the disk, start the node."
+          summary: "the disk of {{ $labels.instance }} rejects writes"
+          description: "`p2pfs-cli peers` shows the error. Check `dmesg` on that machine. Stop the node, repair and mount the disk, and start the node."
           runbook: docs/OPERATIONS.md#a-disk-fails
 
       - alert: P2pfsKeepersLack
-        expr: p2pfs_keepers_lack > 0
+        expr: p2pfs_raft_unavailable > 0 or p2pfs_keepers_lack > 0  # older nodes have only the second name
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "buckets can be neither changed nor read at {{ $labels.instance }}"
-          description: "`p2pfs-cli status` names the keepers that do not answer. Start them; those that will not come back are struck by `p2pfs-cli forget NAME`."
+          summary: "{{ $labels.instance }} has no Raft quorum and cannot read or write buckets"
+          description: "`p2pfs-cli status` lists the unreachable voters. Start them, or run `p2pfs-cli forget NAME` for those that will not return."
           runbook: docs/OPERATIONS.md#a-node-dies
 
       - alert: P2pfsDataAtRisk
@@ -81,7 +81,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} reports {{ $value }} problems"
-          description: "`p2pfs-cli status` on any node says what is wrong and what to do."
+          description: "`p2pfs-cli status` on any node describes them and what to do."
           runbook: docs/MONITORING.md#problems
 
       - alert: P2pfsLedgerLags
@@ -97,8 +97,8 @@ groups:
         expr: increase(p2pfs_blocks_corrupt_total[1d]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} met blocks whose bytes were wrong"
-          description: "They were fetched anew. Look at the disk (`dmesg`, `smartctl`): one that returned a wrong block will return more. `p2pfs-cli drain` it in time."
+          summary: "{{ $labels.instance }} found corrupt blocks"
+          description: "They are fetched again from other replicas. Check the disk (`dmesg`, `smartctl`); if it is failing, run `p2pfs-cli drain`."
           runbook: docs/OPERATIONS.md#a-bad-block
 
       - alert: P2pfsDiskFull
@@ -106,8 +106,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its room left"
-          description: "Add a node, remove something, or raise `[storage] max_size`. Until then others take what belongs there."
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
+          description: "Add a node, remove data, or raise `[storage] max_size`. While the node is full, other nodes store its new blocks."
           runbook: docs/OPERATIONS.md#disk-full
 
       - alert: P2pfsDiskFillsSoon
@@ -117,8 +117,8 @@ groups:
         for: 6h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is full within a week, as it goes now"
-          description: "Add a node or a disk: its share moves there by itself."
+          summary: "{{ $labels.instance }} will be full within a week at the current rate"
+          description: "Add capacity. A new node receives its share automatically."
           runbook: docs/OPERATIONS.md#disk-full
 
       - alert: P2pfsScrubBehind
@@ -126,8 +126,8 @@ groups:
         for: 6h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has blocks that nobody verified for longer than scrub_period"
-          description: "The disk is too slow or fails: the log says `could not be verified`. `p2pfs-cli scrub --wait` reads everything now; or raise `[storage] scrub_period`."
+          summary: "{{ $labels.instance }} has blocks that were not verified within scrub_period"
+          description: "The disk is too slow or is failing; search the log for `could not be verified`. Run `p2pfs-cli scrub --wait`, or raise `[storage] scrub_period`."
           runbook: docs/OPERATIONS.md#a-bad-block
 
       - alert: P2pfsNoAudit
@@ -135,8 +135,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has not compared its disk with the catalog for {{ $value | humanizeDuration }}"
-          description: "What is missing there is not noticed. `p2pfs-cli status` says how far it is, `p2pfs-cli audit --wait` what is in its way; the log has errors."
+          summary: "{{ $labels.instance }} has not completed an audit for {{ $value | humanizeDuration }}"
+          description: "Missing blocks on this node go unnoticed. `p2pfs-cli status` shows the progress; `p2pfs-cli audit --wait` and the log show errors."
           runbook: docs/MONITORING.md#status
 
       - alert: P2pfsClockApart
@@ -144,8 +144,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "the clocks of {{ $labels.instance }} and another member are {{ $value | humanizeDuration }} apart"
-          description: "`p2pfs-cli doctor` names the one that is off. Run NTP there; from a minute on nothing is collected."
+          summary: "the clocks of {{ $labels.instance }} and another member differ by {{ $value | humanizeDuration }}"
+          description: "`p2pfs-cli doctor` names the node with the wrong clock. Run NTP on it. Garbage collection pauses at a skew of one minute."
           runbook: docs/OPERATIONS.md#clocks
 
       - alert: P2pfsCertificateEnds
@@ -153,8 +153,8 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "a certificate of {{ $labels.instance }} ({{ $labels.of }}) ends in {{ $value | humanizeDuration }}"
-          description: "`cluster`: replace the files of `[cluster] tls_cert`, or restart the node, which issues its own anew. `https`: those of `[gateway] tls_cert`. Then `systemctl reload p2pfs-node`."
+          summary: "a certificate of {{ $labels.instance }} ({{ $labels.of }}) expires in {{ $value | humanizeDuration }}"
+          description: "`cluster`: replace the files of `[cluster] tls_cert`, or restart a node that issues its own. `https`: replace those of `[gateway] tls_cert`. Then run `systemctl reload p2pfs-node`."
           runbook: docs/SECURITY.md#an-authority-of-your-own
 
       - alert: P2pfsCatalogFull
@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the catalog of {{ $labels.instance }} is {{ $value | humanizePercentage }} full"
-          description: "A full one takes no new pins, and stores fail. Raise `[storage] max_pins` on every node and reload them, or remove pins."
+          description: "Stores fail once it is full. Raise `[storage] max_pins` on every node and reload them, or remove pins."
           runbook: docs/OPERATIONS.md#disk-full
 
       - alert: P2pfsConnectionsFull
@@ -171,8 +171,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has nearly all the connections or open files that it may have"
-          description: "More are refused. Raise `[node] max_connections`, or LimitNOFILE of the unit; `p2pfs_refused_connections_total` says who was."
+          summary: "{{ $labels.instance }} is close to its limit of connections or open files"
+          description: "Further connections are refused and counted in `p2pfs_refused_connections_total`. Raise `[node] max_connections`, or the unit's LimitNOFILE."
           runbook: docs/SECURITY.md#under-attack
 
       - alert: P2pfsNodeSlow
@@ -180,17 +180,17 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} comes to its work {{ $value | humanizeDuration }} late"
-          description: "It is short of CPU or memory, or the machine swaps: others may take it for dead. `top` there; `kill -USR1` has the node log what it does."
+          summary: "the event loop of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}"
+          description: "The node is short of CPU or memory, and other members may declare it dead. Check `top`; `kill -USR1` makes the node log its running tasks."
           runbook: docs/OPERATIONS.md#sizing
 
       - alert: P2pfsBug
-        # The first one makes the series, which `increase` does not take for one.
+        # The first error creates the series, which `increase` does not count.
         expr: |
           increase(p2pfs_requests_total{outcome="INTERNAL"}[1h]) > 0
           or p2pfs_requests_total{outcome="INTERNAL"} unless p2pfs_requests_total{outcome="INTERNAL"} offset 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} failed at {{ $labels.verb }} in a way that no code expected"
+          summary: "{{ $labels.instance }} had an internal error in {{ $labels.verb }}"
           description: "The log has the traceback: `journalctl -u p2pfs-node -p err`. Please report it."
           runbook: docs/MONITORING.md#log
