@@ -27,7 +27,8 @@ class FileSelection:
         self, patterns: Sequence[Patterns] = (), one_file_system: bool = False, is_strict: bool = True,
         keeps_attributes: bool = False,
     ) -> None:
-        """`patterns` override ignore files in the tree, and earlier ones win. With `is_strict`, a miss raises an error.
+        """`patterns` override ignore files in the tree, and earlier ones win. With `is_strict`, an entry that cannot be
+        stored raises an error.
         """
         self.keeps_attributes = keeps_attributes
         self.patterns = patterns

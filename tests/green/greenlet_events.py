@@ -1,4 +1,4 @@
-"""The dashboard's events: all who listen share one round of questions, and nobody asks for nobody."""
+"""Tests the dashboard's event feed: listeners share one polling loop, which stops when the last one leaves."""
 
 from __future__ import annotations
 

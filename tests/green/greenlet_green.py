@@ -1,4 +1,4 @@
-"""The gevent seam: names, ends, exceptions, native jobs, races."""
+"""Tests the gevent wrapper: greenlet groups, shutdown, exceptions, native thread pools and races."""
 
 from __future__ import annotations
 

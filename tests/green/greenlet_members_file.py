@@ -1,4 +1,4 @@
-"""The list of members on disk, when news of several come at once."""
+"""Tests that concurrent membership changes are written to the members file one at a time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SIGHUP on a node that serves: whatever waits for a disk does so in a native thread."""
+"""Tests reloading the configuration of a running node, whose disk I/O must stay off the event loop."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What many want to know at once is asked of the node once."""
+"""Tests that `TtlCache` coalesces concurrent lookups of the same key."""
 
 from __future__ import annotations
 

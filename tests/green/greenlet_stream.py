@@ -1,4 +1,4 @@
-"""A stream over a socket of gevent's."""
+"""Tests `Stream` over a gevent socket."""
 
 import socket
 

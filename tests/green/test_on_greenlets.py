@@ -1,4 +1,4 @@
-"""Runs the `greenlet_*.py` files below this folder, a process for each room, patched as `bin/p2pfs-node` patches it."""
+"""Runs the `greenlet_*.py` files in one process per directory, monkey-patched by gevent as in `bin/p2pfs-node`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ sys.exit(pytest.main(["-q", "-p", "no:cacheprovider", *sys.argv[1:]]))
 @pytest.mark.parametrize("room", sorted({str(path.parent.relative_to(HERE)) for path in HERE.rglob("greenlet_*.py")}))
 def test_on_greenlets(room: str, pytestconfig: pytest.Config) -> None:
     files = sorted(map(str, (HERE / room).glob("greenlet_*.py")))
-    with tempfile.TemporaryDirectory() as folder:  # a short path: that of a socket has at most 107 bytes
+    with tempfile.TemporaryDirectory() as folder:  # a short path, since a socket's is limited to 107 bytes
         command = [sys.executable, "-c", PROGRAM, f"--basetemp={folder}/run", *files]
         if profile := pytestconfig.getoption("--hypothesis-profile"):
             command.append(f"--hypothesis-profile={profile}")

@@ -1,4 +1,4 @@
-"""A node among scripted members: its parts are real, its disk is in memory, the others answer as a test says."""
+"""A test node made of real components, with an in-memory block store and scripted peers."""
 
 from __future__ import annotations
 
@@ -35,18 +35,18 @@ MIB = 1024 * 1024
 
 
 def no_connection() -> ssl.SSLContext:
-    """Scripted peers need none."""
+    """Fail, since scripted peers need no connection."""
     raise AssertionError("no connection is made")
 
 
 class ScriptedPeer(Peer):
-    """A peer whose blocks are a dict, and that can hang, lie, or refuse."""
+    """A peer that keeps its blocks in a dict, and can hang, return wrong bytes or raise errors."""
 
     def __init__(self, member: Member) -> None:
         super().__init__(member, Caller("me", "me", "0"), no_connection, green.Group("x"))
         self.blocks: dict[bytes, bytes] = {}
         self.messages = 0
-        """Of several small blocks."""
+        """The number of small-block batches that it has handled."""
         self.questions = self.puts = 0
         self.hangs = False
         self.lies = False
@@ -64,7 +64,7 @@ class ScriptedPeer(Peer):
         return self._move(metrics.BLOCKS_FETCHED, 1, lambda _: self._get(cid, into))
 
     def call(self, lane: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
-        """Without one."""
+        """Call `use` without a connection."""
         return use(cast(Connection, None))
 
     def _get(self, cid: CID, into: memoryview) -> int:
@@ -135,7 +135,7 @@ class World:
 
 
 def block_owned_by_others(world: World) -> tuple[CID, bytes]:
-    """A block that this node should not have."""
+    """Return a random block that this node does not own."""
     while True:
         data = random.randbytes(1000)
         cid = CID(RAW, multihash(SHA2_256, data))
@@ -144,11 +144,11 @@ def block_owned_by_others(world: World) -> tuple[CID, bytes]:
 
 
 def remember_nothing(cid: CID, id: str, token: int) -> None:
-    """For puts whose tokens do not matter."""
+    """Ignore the age token of a put."""
 
 
 class NoLedger:
-    """Nothing is in buckets."""
+    """An empty ledger: no bucket holds anything."""
 
     on_change: Callable[[Changed], None]
     beginnings = whole_up_to = 0
@@ -167,11 +167,11 @@ class NoLedger:
 
 
 def contents_of(replicated_catalog: Any) -> GcRoots:
-    """What these pins keep, and nothing else."""
+    """Return garbage collection roots that consist only of this catalog's pins."""
     return GcRoots(replicated_catalog, cast(Any, NoLedger()), lambda: None, lambda: 1)
 
 
 def clock_of(now_ms: Callable[[], int]) -> Any:
-    """In place of a node's `Clock`: a time that is always confirmed."""
+    """Return a fake node clock whose time is always confirmed."""
     readings = ("now_ms", "stamp_ms", "object_stamp_ms", "confirmed_ms", "require_ms")
     return SimpleNamespace(**dict.fromkeys(readings, now_ms))

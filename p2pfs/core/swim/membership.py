@@ -13,7 +13,7 @@ The driver owns the sockets and the clock. `now` is seconds on a monotonic clock
   Otherwise ask the members that `probe_failed` returns to ping it, and call `indirect_ok` if one succeeds, or else
   `indirect_failed`. A late response is still worth a `merge`.
 - Frequently ping `next_unauthenticated()` in the same way, a few at a time. A member known only from gossip counts once
-it has   been reached.
+  it has been reached.
 - Answer a ping by merging its rows and then sending `me` and `updates(limit, sender's id)`.
 - Exchange `snapshot()` with the member that `next_sync()` occasionally returns. Both sides `merge`.
 """

@@ -1,7 +1,7 @@
 """Sends requests to one other member over pooled connections, and tracks its latency and failures.
 
-Separate pools, called lanes, keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pins), `ledger` and `learn`
-(Raft), and `bulk` (blocks).
+Separate pools keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pins), `ledger` and `learn` (Raft), and
+`bulk` (blocks).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Connect = Callable[[str, str | None, float], Connection]
 """Opens a connection, given the address, the ID that the peer must have, and the TLS handshake timeout."""
 
 LANES = {"probe": 2, "catalog": 1, "ledger": 1, "learn": 1}
-"""Connections per member in each lane. The size of `bulk` follows the latency (`core/peer_window.py`)."""
+"""Connections per member in each pool. The size of `bulk` follows the latency (`core/peer_window.py`)."""
 CONNECT_S = 3.0
 HANDSHAKE_S = 10.0
 """TLS handshake timeout for first contacts and probes, equal to the time that the peer allows us. Handshakes are slow
@@ -125,7 +125,7 @@ class Peer:
         self.clock_ahead_s = answer.time_ms / 1000 - time.time()
 
     def is_connected(self, lane: str) -> bool:
-        """Report whether the lane has an open connection."""
+        """Report whether the named pool has an open connection."""
         return self._pools[lane].is_open
 
     def read_clock(self, lane: str = "catalog", wait_s: float = 10.0) -> None:
@@ -143,7 +143,7 @@ class Peer:
             return self._call("probe", ask, CONNECT_S, is_fresh=True)
 
     def call(self, lane: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
-        """Run `use` with a connection from the lane's pool.
+        """Run `use` with a connection from the named pool.
 
         All requests between members are idempotent, so if an idle connection turns out to be dead, the call is retried
         once on a new one.

@@ -1,4 +1,4 @@
-"""Histories of a cluster that are drawn by chance: what was acknowledged holds, and all agree in the end."""
+"""Randomized cluster histories: acknowledged operations are durable, and all catalogs converge."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from p2pfs.node.meta import catalog as meta_catalog
 from tests.green.handlers.history import DAY_S, NAMES, ROOTS, History
 
 SEEKS = not settings.default.derandomize
-"""`make properties`: other histories than `make test` has, and more."""
+"""True under `make properties`, which runs more histories than `make test`, with random seeds."""
 FIRST = random.SystemRandom().randrange(10**9) if SEEKS else 0
 COUNT = 100 if SEEKS else 20
 
@@ -30,7 +30,7 @@ WEIGHTS = {
     "full": 2, "meanwhile": 6,
 }
 PLAIN = {"store", "remove", "restore", "compare", "cut", "deaf", "lose_answers", "restart", "leap", "wait"}
-"""What may also happen in the middle of something."""
+"""The steps that may also be injected in the middle of another operation."""
 SPANS = [1.0, 5.0, 100.0, 3600.0, DAY_S, 40 * DAY_S, 100 * DAY_S]
 LEAPS = [0.0, 2.0, 30.0, 600.0, 3600.0, 20 * 3600.0, 2 * DAY_S, 100 * DAY_S, 400 * DAY_S]
 WAYS = ["clean", "kill", "catalog", "journal", "both", "broken"]
@@ -40,7 +40,9 @@ Step = tuple[Any, ...]
 
 
 class Chance:
-    """Draws histories. Each has some kinds of steps and values only: of all at once each would be too rare."""
+    """Generates histories. Each uses a random subset of steps and values, since with all of them any one would be too
+    rare.
+    """
 
     def __init__(self, seed: int, kinds: dict[str, int], chance_of_kind: float = 0.45) -> None:
         self._random = chance = random.Random(seed)
@@ -55,7 +57,7 @@ class Chance:
         self.size, self.quorum = chance.choice([3, 3, 4, 5]), chance.choice([1, 2, 2, 3])
 
     def steps(self, most: int) -> list[Step]:
-        """A few, or many."""
+        """Return a random number of steps, fewer than `most`."""
         return [self._step(self._weights) for _ in range(self._random.randrange(most))]
 
     def _step(self, weights: dict[str, int]) -> Step:
@@ -77,7 +79,8 @@ class Chance:
         return (kind, *args.get(kind, (node,)))
 
     def absence(self) -> list[Step]:
-        """Both sides of a cut strike each other, and let go of tombstones before they meet again."""
+        """Return a history in which both sides of a partition forget each other and purge tombstones before it heals.
+        """
         gone = [("purge", number) for number in self._random.sample(range(5), 5)]
         cut = [("cut", {self._random.randrange(5)}) for _ in range(2)]
         return [
@@ -88,7 +91,7 @@ class Chance:
 
 
 def play(history: History, step: Step) -> None:
-    """One step. Numbers of nodes are taken modulo their number."""
+    """Run one step. Node numbers are taken modulo the cluster size."""
     verb, *args = step
     ids = history.ids
 
@@ -145,7 +148,7 @@ def history(tmp_path: Path) -> Iterator[History]:
 
 
 def has_been_removed_ahead(history: History) -> None:
-    """n1, whose clock is ahead, removed all that is called `a`, and nobody has heard of it."""
+    """Let n1, whose clock is ahead, remove the name `a` without the other nodes learning of it."""
     history.cut({"n1"})
     history.ahead_ms["n1"] = 60_000
     history.remove("n1", "a")
@@ -176,7 +179,7 @@ def test_a_tombstone_that_comes_by_a_comparison_during_a_store_is_outranked(hist
     history.store("n0", 0, "a")
     has_been_removed_ahead(history)
     history.deaf = {("n0", "n1")}
-    history.meanwhile = [(2, lambda: history.level())]  # n1 was not reached, n2 has taken the pin
+    history.meanwhile = [(2, lambda: history.level())]  # n1 was not reached; n2 has accepted the pin
     history.store("n0", 0, "a")
     history.heal()
     assert [len(history.live(id)) for id in history.ids] == [1] * 3
@@ -195,7 +198,7 @@ def test_who_has_no_room_for_one_record_says_that_it_removed_another_one(history
 
 
 def test_each_of_many_pins_outranks_its_tombstone(history: History, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They were removed one after the other, and travel in more messages than a store has attempts."""
+    """The pins were removed one by one, and need more messages than a store has attempts."""
     monkeypatch.setattr(meta_catalog, "BATCH", 1)
     names = [f"a{number}" for number in range(meta_catalog.ATTEMPTS + 1)]
     for name in names:
@@ -213,7 +216,7 @@ def test_each_of_many_pins_outranks_its_tombstone(history: History, monkeypatch:
 
 
 def test_a_node_is_drained_when_those_that_stay_know_its_pins(history: History) -> None:
-    """n1 and n2 have no room for them at first: when n0 goes, nobody has them."""
+    """n1 and n2 have no space for the pins at first, so they would be lost if n0 left."""
     for id in ("n1", "n2"):
         history.nodes[id].catalog.max_records = 0
     history.write_quorum = 1
@@ -235,7 +238,10 @@ def test_a_node_is_drained_when_those_that_stay_know_its_pins(history: History) 
 
 
 def wrong_with(folder: Path, size: int, quorum: int, steps: list[Step]) -> str:
-    """Play it, heal, and look; again after all tombstones went, and everybody was restarted. Empty: all is well."""
+    """Run the steps, heal and check; check again after purging tombstones and restarting all nodes.
+
+    Return the first failure's message, or an empty string.
+    """
     history = History(folder, size, quorum)
     try:
         for step in steps:
@@ -258,7 +264,7 @@ def wrong_with(folder: Path, size: int, quorum: int, steps: list[Step]) -> str:
 
 
 def judge(factory: pytest.TempPathFactory, chance: Chance, steps: list[Step]) -> None:
-    """Fails with the fewest steps that are as wrong."""
+    """If the steps break an invariant, shrink them and fail with the shorter history."""
     def wrong(steps: list[Step]) -> str:
         return wrong_with(factory.mktemp("history"), chance.size, chance.quorum, steps)
 

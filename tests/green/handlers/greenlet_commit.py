@@ -1,4 +1,5 @@
-"""Before a pin is made: blocks that were there already get their copies, and what a pin may want is not taken back."""
+"""Tests committing a store: existing blocks are replicated first, and blocks that a pin may need are not rolled back.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +25,7 @@ from tests.green.world import World
 
 
 class Catalog:
-    """Pins of this node; `takers` nodes take them, this one among them. Without `room` none can be written."""
+    """A fake catalog. `takers` nodes accept its pins, including this one. Without `room`, every write fails."""
 
     def __init__(self, room: bool) -> None:
         self.catalog = self
@@ -55,7 +56,8 @@ class Catalog:
 
 
 class Site:
-    """A node among five, replicas and write_quorum 2, with a file of some leaves that a test spreads as it likes."""
+    """One of five nodes, with replicas and write_quorum 2, and a file of six leaves that each test distributes itself.
+    """
 
     def __init__(self, room: bool = True) -> None:
         self.world = World(5)
@@ -89,7 +91,7 @@ class Site:
         self.leaves = [cid for cid in self.blocks if cid.codec == RAW]
 
     def spread(self, cid: CID, copies: int) -> None:
-        """The block is on the first of its ranks."""
+        """Put the block on its `copies` highest-ranked nodes."""
         for id in self.world.owners(cid, copies):
             if id == "me":
                 self.world.local.put(cid.multihash, memoryview(self.blocks[cid]))
@@ -205,7 +207,7 @@ def test_what_lost_copies_during_a_long_store_gets_them_again(site: Site) -> Non
 
 
 def set_others(site: Site, state: str, incarnation: int) -> None:
-    """All other members say so of themselves."""
+    """Set the state of all other members, as if each had reported it itself."""
     members = site.world.cluster.membership
     for id in site.world.peers:
         row = members.get(id)
@@ -239,7 +241,7 @@ def test_who_asks_for_one_copy_gets_one_whoever_comes(site: Site) -> None:
 
 
 def store(site: Site, fail: bool = False) -> None:
-    """As STORE does it: all blocks, then the pin."""
+    """Store all blocks and then the pin, as STORE does."""
     with site.ingest() as ingest:
         for cid, data in site.blocks.items():
             ingest.place(cid, memoryview(data))

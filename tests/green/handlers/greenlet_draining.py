@@ -1,4 +1,4 @@
-"""What ends the wait for a drain, and what the answer says then."""
+"""Tests when the wait for a drain ends, and what the response reports."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2pfs.node.repair.resync_queue import NOTHING, Amount
 
 
 def draining() -> Mock:
-    """The services of a node whose blocks are all elsewhere."""
+    """Return mock services of a draining node whose blocks are all replicated elsewhere."""
     services = Mock(audit=SimpleNamespace(is_drained=True, surplus=NOTHING, lacking=Counter()))
     services.cluster.membership.me.drains = True
     services.ledger.status.return_value = RaftStatus()
@@ -22,7 +22,7 @@ def draining() -> Mock:
 
 
 def answer_of(services: Mock) -> dict:
-    """To `drain --wait`."""
+    """Return the response to `drain --wait`."""
     session = Mock(body=lambda: b'{"wait": true}')
     with green.deadline(20, "the drain"):
         admin.drain(services, session, Mock())

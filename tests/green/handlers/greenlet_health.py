@@ -1,4 +1,4 @@
-"""The state of the cluster when not everybody tells: who is silent is named, whatever the reason."""
+"""Tests the aggregation of cluster health, which names every member that fails to respond, whatever the reason."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ WELL = Checkup(Figures(live_blocks=1, live_bytes=1), is_current=True, is_done_on
 
 
 class Site:
-    """A node to which all is well, and two others with answers to HEALTH."""
+    """A healthy node and two peers with scripted HEALTH responses."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(health, "ASK_S", 0.1)
@@ -30,7 +30,7 @@ class Site:
             self.answer(id, lambda: json.dumps(WELL.to_wire()).encode())
 
     def answer(self, id: str, how: Callable[[], bytes]) -> None:
-        """What a call of this member comes to."""
+        """Script the result of calls to this member."""
         self.monkeypatch.setattr(self.world.peers[id], "call", lambda lane, use, wait_s: how())
 
     def look(self) -> Overview:

@@ -1,4 +1,4 @@
-"""What the log says of faults: a warning when one begins, a line when it ends."""
+"""Tests that a fault is logged once when it begins and once when it is resolved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Raising very many pins takes long: the client hears how far it is, and one that goes away ends it."""
+"""Tests that RAISE reports progress, and stops when the client disconnects."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PINS = [Pin(ROOT, str(number), 1, None, 1, 1, 1, stamp, "n0") for number, stamp 
 
 
 class Site:
-    """A node with three pins that wants two copies, and is slow to publish."""
+    """A node with three pins and a replication factor of two, which publishes slowly."""
 
     def __init__(self) -> None:
         self.parts: list[dict[str, Any]] = []

@@ -1,4 +1,4 @@
-"""Pictures of the cluster: who does not answer, or is older than the verb, leaves unknown what it counts."""
+"""Tests cluster-wide SHARDS and TRAFFIC when members do not respond or are too old to know the verb."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ THEIRS = (WHOLE * 1000).rjust(SHARDS, UNKNOWN)
 
 
 class Site:
-    """A node that counts half of the shards, and two others."""
+    """A node that counts half of the shards, and two scripted peers."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(handlers_stats, "ASK_S", 0.1)

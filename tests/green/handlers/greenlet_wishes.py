@@ -1,4 +1,4 @@
-"""Whatever JSON comes as the body of a verb for names, it is a wish or refused."""
+"""Fuzzes the JSON bodies of name-related requests: each either parses or is rejected cleanly."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A cluster of real catalogs under a virtual clock, what users do to it and what befalls it; and what must hold then.
+"""Simulates a cluster of real catalogs on a virtual clock, with user operations, faults and invariant checks.
 
-Nothing runs beside anything: calls of members are calls of functions, and jobs of the catalog's thread run where they
-are asked for. So a history is the same each time that it is played.
+Nothing runs concurrently: RPCs are function calls, and the catalog thread's jobs run inline. So a history is
+deterministic.
 """
 
 from __future__ import annotations
@@ -40,18 +40,18 @@ NAMES = ["", "a"]
 
 
 class Inline:
-    """In the place of a native thread."""
+    """Replaces a native thread pool."""
 
     def run(self, fn: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Now, and here."""
+        """Run the job in the caller."""
         return fn(*args, **kwargs)
 
     def close(self) -> None:
-        """Nothing is left."""
+        """Do nothing, since there is no thread to stop."""
 
 
 class Session:
-    """What a handler sees of a request, and its answer."""
+    """A fake session that gives a handler its request and records the response."""
 
     party = SimpleNamespace(id="caller")
 
@@ -61,15 +61,15 @@ class Session:
         self.result = b""
 
     def body(self) -> bytes:
-        """Of the request."""
+        """Return the request body."""
         return self._body
 
     def part(self, *pieces: bytes) -> None:
-        """Of the answer."""
+        """Record a part of the response."""
         self.parts.append(b"".join(pieces))
 
     def reply(self, result: bytes = b"") -> None:
-        """The end of the answer."""
+        """Record the end of the response."""
         self.result = result
 
     def __iter__(self) -> Iterator[bytes]:
@@ -80,13 +80,13 @@ VERBS = {"PIN": peer_requests.pin, "DIGESTS": peer_requests.digests, "BUCKET": p
 
 
 class Wires:
-    """A connection of a node to another one."""
+    """A simulated connection from one node to another."""
 
     def __init__(self, history: History, one: str, other: str) -> None:
         self._history, self._one, self._other = history, one, other
 
     def stream(self, verb: str, *args: int, body: bytes = b"") -> Session:
-        """As `Connection.stream`."""
+        """Mimic `Connection.stream`."""
         history, pair = self._history, (self._one, self._other)
         history.interrupt()
         if not history.hears(*pair):
@@ -107,27 +107,27 @@ class Wires:
         return session
 
     def request(self, verb: str, *args: int, body: bytes = b"") -> bytes:
-        """As `Connection.request`."""
+        """Mimic `Connection.request`."""
         return self.stream(verb, *args, body=body).result
 
 
 class Link:
-    """A peer of a node."""
+    """A simulated peer of one node."""
 
     def __init__(self, history: History, one: str, member: Member) -> None:
         self._history, self._one, self.member = history, one, member
 
     @property
     def clock_ahead_s(self) -> float:
-        """Its clock less ours."""
+        """Its clock minus ours."""
         ahead = self._history.ahead_ms
         return (ahead[self.member.id] - ahead[self._one]) / 1000
 
     def read_clock(self) -> None:
-        """It is always known."""
+        """Do nothing, since the offset is always current."""
 
     def call(self, lane: str, use: Callable[[Any], Any], wait_s: float = 10.0) -> Any:
-        """As `Peer.call`."""
+        """Mimic `Peer.call`."""
         if self.member.id in self._history.slow:
             green.sleep(0.001)
         return use(Wires(self._history, self._one, self.member.id))
@@ -144,11 +144,11 @@ class View:
 
     @property
     def is_draining(self) -> bool:
-        """This node is to leave."""
+        """Whether this node is draining."""
         return self.id in self._history.draining
 
     def members(self) -> list[Member]:
-        """All that belong to the cluster."""
+        """Return all members that this node has not forgotten."""
         history = self._history
         alive = {id: history.side[id] == history.side[self.id] for id in history.ids}
         return [
@@ -157,24 +157,24 @@ class View:
         ]
 
     def absent(self) -> list[Member]:
-        """Those that do not answer."""
+        """Return the dead members."""
         return [member for member in self.members() if member.state == "dead"]
 
     def live_peers(self) -> list[Any]:
-        """Those that should."""
+        """Return the other live members."""
         return [Link(self._history, self.id, it) for it in self.members() if it.state == "alive" and it.id != self.id]
 
     def quorum(self, copies: int) -> int:
-        """As `Cluster.quorum`."""
+        """Mimic `Cluster.quorum`."""
         return max(1, min(copies, sum(not member.drains for member in self.members())))
 
     def names(self, ids: list[str]) -> str:
-        """For people."""
+        """Join the ids for display."""
         return ", ".join(ids)
 
 
 class Wish:
-    """A store, or a removal, of some keys."""
+    """A store or a removal of some keys."""
 
     def __init__(self, node: str, begin: int) -> None:
         self.node, self.begin = node, begin
@@ -182,30 +182,30 @@ class Wish:
         self.keys: set[Key] = set()
         self.expires: dict[Key, int | None] = {}
         self.is_done = False
-        """It was acknowledged."""
+        """Whether it was acknowledged."""
         self.answered: set[str] = {node}
-        """Nodes that said something to its records."""
+        """The nodes that responded to its records."""
         self.quorum = 1
         self.lost: set[str] = set()
-        """Nodes that lost all their records since then, until all was everywhere."""
+        """The nodes that have lost their whole catalog since, before the records reached every node."""
         self.unsure: set[Key] = set()
-        """Of these nobody can say which of two wishes is the later one."""
+        """The keys for which clock skew leaves the order of this and a conflicting operation undefined."""
 
 
 class Damage(NamedTuple):
-    """In the place of a database that broke."""
+    """Replaces the connection to a corrupt database."""
 
     close: Callable[[], None]
 
     def execute(self, *args: object) -> None:
-        """As it is told."""
+        """Raise the error that SQLite reports for corruption."""
         broken = sqlite3.DatabaseError("database disk image is malformed")
         broken.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
         raise broken
 
 
 class History:
-    """Some nodes, and all that happened."""
+    """A simulated cluster and the record of all operations on it."""
 
     def __init__(self, folder: Path, size: int, write_quorum: int) -> None:
         self.folder, self.write_quorum = folder, write_quorum
@@ -226,7 +226,7 @@ class History:
         self.removals: list[Wish] = []
         self.meanwhile: list[tuple[int, Callable[[], None]]] = []
         self.may_return = False
-        """Something happened after which what was removed may come back."""
+        """Whether a fault occurred after which removed pins may legitimately reappear."""
         self._ticks = 0
         for id in self.ids:
             self._begin(id)
@@ -264,7 +264,7 @@ class History:
         self.tend(id)
 
     def tend(self, id: str) -> None:
-        """The journal is written anew, if it wants to be."""
+        """Rewrite the node's journal if that is due."""
         node = self.nodes[id]
         node.run(node.catalog.tend_journal)
 
@@ -279,7 +279,10 @@ class History:
         self.nodes[id].stop()
 
     def restart(self, id: str, how: str) -> None:
-        """`clean`, `kill`, or with something lost: `catalog`, `journal`, `both`; or `broken` while it runs."""
+        """Restart a node. `how` is `clean`, `kill`, or what it loses: `catalog`, `journal` or `both`.
+
+        With `broken`, its database becomes corrupt while it runs.
+        """
         if any(wish.node == id for wish in self.under_way):
             return
         folder, catalog = self.folder / id, self.nodes[id].catalog
@@ -301,18 +304,18 @@ class History:
                 wish.lost.add(id)
 
     def close(self) -> None:
-        """End all."""
+        """Stop all nodes."""
         for id in self.ids:
             self.end(id)
 
     # --- the network, and time -----------------------------------------------------------------------
 
     def hears(self, one: str, other: str) -> bool:
-        """What one sends reaches the other."""
+        """Return whether messages from `one` reach `other`."""
         return self.side[one] == self.side[other] and (one, other) not in self.deaf
 
     def interrupt(self) -> None:
-        """Something may happen in the middle of an operation."""
+        """Count down to the injected step, if any, and run it in the middle of the current operation."""
         if self.meanwhile:
             left, action = self.meanwhile.pop()
             if left:
@@ -321,13 +324,13 @@ class History:
                 action()
 
     def cut(self, ids: set[str]) -> None:
-        """These on one side, the others on the other; none: one network again."""
+        """Partition these nodes from the others. An empty set heals the partition."""
         self.side = {id: int(id in ids) for id in self.ids}
         for id in self.ids:
             self.struck[id] -= {other for other in self.ids if self.side[other] == self.side[id]}
 
     def strike(self, one: str) -> None:
-        """Everybody on this node's side forgets those on the other side."""
+        """Make all nodes on this node's side of the partition forget those on the other side."""
         others = {id for id in self.ids if self.side[id] != self.side[one]}
         self.may_return |= bool(others)
         for id in self.ids:
@@ -335,7 +338,7 @@ class History:
                 self.struck[id] |= others
 
     def pass_s(self, seconds: float) -> None:
-        """Time goes by."""
+        """Advance the virtual clock."""
         self.now_ms += int(seconds * 1000)
 
     # --- what users do -------------------------------------------------------------------------------
@@ -375,14 +378,14 @@ class History:
         self._play(wish, act)
         for key in wish.keys:
             stamp = max((it.stamp for it in self.known(key) if not it.removed), default=0)
-            # Who was not heard, and removed it by a clock that is ahead: of two wishes apart either may hold.
+            # An unreached node whose clock is ahead may have removed the key. Then either operation may win.
             rivals = self.known(key, set(self.ids) - wish.answered)
             ours = self.known(key, {id})
             if any(it.removed and it.stamp > stamp for it in rivals) and not any(it.removed for it in ours):
                 wish.unsure.add(key)
 
     def store(self, id: str, root: int, name: str, expires_s: float | None = None) -> None:
-        """STORE, when all blocks are there."""
+        """Run STORE, assuming that all blocks are present."""
         def pins() -> list[Pin]:
             node = self.nodes[id]
             expires = None if expires_s is None else node.time_ms() + int(expires_s * 1000)
@@ -391,17 +394,17 @@ class History:
         self._make(id, pins, True)
 
     def restore(self, id: str, ref: str) -> None:
-        """RESTORE, when all blocks are there."""
+        """Run RESTORE, assuming that all blocks are present."""
         self._make(id, lambda: [
             pin._replace(removed=False, origin=id, expires=None if pin.removed else pin.expires)
             for pin in versions.in_old_order(self.nodes[id], handlers_remove.to_restore(self.services[id], ref))
         ], False)
 
     def remove(self, id: str, ref: str) -> None:
-        """UNPIN."""
+        """Run UNPIN."""
         wish = Wish(id, self._tick())
         session = Session()
-        # Should it fail in the middle, any of these may be gone; who does not know the name asks the others.
+        # If it fails midway, any of these may be gone, since a node that does not know the name asks the others.
         known = (pin for node in self.nodes.values() for pin in node.catalog.pins())
         wish.keys = {pin.key for pin in known if ref in (str(pin.cid), pin.name)}
 
@@ -420,37 +423,37 @@ class History:
     # --- what nodes do -------------------------------------------------------------------------------
 
     def compare(self, one: str, other: str) -> None:
-        """One compares with the other, if it can."""
+        """Run anti-entropy from `one` with `other`, unless they are partitioned."""
         if one != other and self.side[one] == self.side[other]:
             self.anti_entropy[one]._try_compare(cast(Any, Link(self, one, Member(other, other, ()))))
 
     def level(self) -> None:
-        """Everybody compares with everybody."""
+        """Run anti-entropy between all pairs of nodes."""
         for one in self.ids:
             for other in self.ids:
                 self.compare(one, other)
 
     def expire(self) -> None:
-        """Everybody removes what is due."""
+        """Remove expired pins on all nodes."""
         for node in self.nodes.values():
             node.expire()
 
     def purge(self, id: str) -> None:
-        """What an audit does with old tombstones, when nothing speaks against collecting."""
+        """Purge old tombstones as an audit does, unless garbage collection is blocked."""
         collection = GarbageCollector(cast(Any, None), cast(Any, View(self, id)), self.anti_entropy[id])
         collection._past_ms = max(0, self.nodes[id].now_ms() - DAY_S * 1000)
         if not (collection.obstacle() or collection.meet_all()):
             self.anti_entropy[id].purge(LIFE_S)
 
-    # --- what must hold ------------------------------------------------------------------------------
+    # --- invariants ----------------------------------------------------------------------------------
 
     def known(self, key: Key, ids: set[str] | None = None) -> list[Pin]:
-        """Records of a key."""
+        """Return the key's records on these nodes, or on all."""
         found = (self.nodes[id].run(self.nodes[id].catalog.record, key) for id in (self.ids if ids is None else ids))
         return [pin for pin in found if pin is not None]
 
     def heal(self) -> None:
-        """All faults end, clocks are right, and time passes until no stamp is of the future."""
+        """End all faults, correct the clocks, advance time past every stamp, and run anti-entropy."""
         self.meanwhile, self.deaf, self.answers_lost, self.slow = [], set(), set(), set()
         self.ahead_ms = dict.fromkeys(self.ids, 0)
         self.cut(set())
@@ -467,11 +470,11 @@ class History:
                 wish.lost, wish.quorum = set(), len(self.ids)
 
     def live(self, id: str) -> dict[Key, Pin]:
-        """The pins that a node knows."""
+        """Return a node's live pins."""
         return {pin.key: pin for pin in self.nodes[id].catalog.pins()}
 
     def check(self) -> None:
-        """To be called when all is healed."""
+        """Assert the invariants. Call `heal` first."""
         lives = {id: self.live(id) for id in self.ids}
         first = lives[self.ids[0]]
         assert all(live == first for live in lives.values()), lives

@@ -1,4 +1,4 @@
-"""Questions that are answered in batches."""
+"""Tests `Batcher`, which groups concurrent requests into batches."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def group() -> Iterator[green.Group]:
 
 
 class Slow:
-    """Answers with the doubled number, once it may."""
+    """A batch handler that doubles each number once the test releases it."""
 
     def __init__(self) -> None:
         self.batches: list[list[int]] = []
@@ -31,7 +31,7 @@ class Slow:
 
 
 def ask(group: green.Group, batcher: Batcher[int, int], *numbers: int) -> list[object]:
-    """Ask all at once; the list fills with answers, and with errors."""
+    """Submit all numbers concurrently. The returned list fills with results and error tokens."""
     answers: list[object] = []
 
     def one(number: int) -> None:
@@ -63,7 +63,7 @@ def test_another_batch_goes_beside_one_only_if_it_is_worth_it(group: green.Group
     ask(group, batcher, 2, 4)
     assert slow.batches == [[1]]
     ask(group, batcher, 5)
-    green.sleep(0)  # until the batch that is due by now has begun
+    green.sleep(0)  # let the batch that is now due start
     assert slow.batches == [[1], [2, 4, 5]]
     ask(group, batcher, 6)
     slow.may_answer.set()

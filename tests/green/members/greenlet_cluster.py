@@ -1,4 +1,4 @@
-"""How many members a node counts for the quorum, and whom it waits for before it collects."""
+"""Tests which members count for the write quorum, and which of them block garbage collection."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from p2pfs.node.repair.garbage_collection import GarbageCollector
 
 
 class NoCatalog:
-    """Nothing in it."""
+    """An empty catalog."""
 
     def __init__(self) -> None:
         self.catalog = self
@@ -72,7 +72,7 @@ def test_the_last_one_is_alone_once_the_other_was_struck() -> None:
 def test_ranks_that_a_native_thread_looked_up_while_members_changed_are_not_kept(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Else one shard would be placed by the members of before until the next change, in days maybe."""
+    """Otherwise one shard would keep its stale placement until the next change, which may be days away."""
     cluster = cluster_of_one(seeks_others=False)
     other = Member("other", "other", ("127.0.0.1:2",), incarnation=1)
     cluster.membership.merge(time.monotonic(), [other], "other")

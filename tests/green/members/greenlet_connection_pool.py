@@ -1,4 +1,4 @@
-"""Connections to a member that end while it lives: after its restart, or when a secret is replaced."""
+"""Tests pooled connections that end while their member stays alive, as after a restart or a secret rotation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2pfs.node.members.peer import Peer
 
 
 class Line:
-    """A connection that the other end may have closed."""
+    """A fake connection that the other end may have closed."""
 
     def __init__(self) -> None:
         self.is_broken = self.is_answering = self.is_closed = self.is_gone = False
@@ -33,7 +33,7 @@ class Line:
 
 
 class Exchange:
-    """Opens them."""
+    """Opens fake connections and keeps a list of them."""
 
     def __init__(self) -> None:
         self.lines: list[Line] = []
@@ -44,14 +44,14 @@ class Exchange:
 
 
 class Users:
-    """As many as hold a connection at once, until they are let go."""
+    """Greenlets that each hold a connection until `end` is called."""
 
     def __init__(self, lane: ConnectionPool, count: int) -> None:
         self._leave = green.Event()
         self._group = green.Group("users")
         for _ in range(count):
             self._group.spawn("user", lane.use, lambda connection, is_reused: self._leave.wait(30), 1.0)
-        green.sleep(0)  # each of them gets its turn
+        green.sleep(0)  # let each of them run
 
     def end(self) -> None:
         self._leave.set()
@@ -65,7 +65,7 @@ def test_a_retired_connection_is_used_to_the_end_of_its_call_and_not_again() -> 
     last = Users(lane, 1)
     lane.retire()
     first, second = exchange.lines
-    assert {first.is_closed, second.is_closed} == {False, True}  # the one in use goes on
+    assert {first.is_closed, second.is_closed} == {False, True}  # the one in use stays open
     last.end()
     assert first.is_closed
     assert second.is_closed
@@ -99,7 +99,8 @@ def test_a_call_finds_a_new_connection_however_many_have_ended() -> None:
 
 
 def test_a_call_that_waited_for_its_turn_takes_none_that_another_one_put_back() -> None:
-    """A member that stops answers what it was asked before, and closes: what is put back just then is dead as well."""
+    """A stopping member finishes its pending requests and then closes, so a connection returned just then is dead too.
+    """
     exchange, width = Exchange(), 2
     peer = Peer(Member("n", "n", ("127.0.0.1:1",)), Caller("me", "me", "0"), cast("Any", None), green.Group("x"))
     lane = peer._pools["bulk"] = ConnectionPool(exchange.open, 2, lambda: width)
@@ -111,7 +112,7 @@ def test_a_call_that_waited_for_its_turn_takes_none_that_another_one_put_back() 
 
     def find_it_dead(connection: Any) -> Any:
         nonlocal width
-        width = 1  # so that the second attempt has to wait for the other one
+        width = 1  # so that the retry has to wait for the other user
         ends.spawn("end", other.end)
         return connection.ask()
 
@@ -134,10 +135,10 @@ def test_a_new_connection_that_ends_at_once_is_the_members_fault() -> None:
     assert peer.is_avoided
 
 
-# --- answers in parts --------------------------------------------------------------------------------
+# --- streamed responses ------------------------------------------------------------------------------
 
 class Answering:
-    """A lane whose connections say these bytes, whatever they are asked."""
+    """A pool whose connections respond with these bytes to any request."""
 
     def __init__(self, data: bytes) -> None:
         self.sockets: list[socket.socket] = []
@@ -157,12 +158,12 @@ class Answering:
             far.close()
 
     def pin(self) -> tuple[bool, bytes]:
-        """Over a used connection? And the answer to PIN."""
+        """Send PIN; return whether the connection was reused, and the response."""
         return self.lane.use(lambda connection, is_reused: (is_reused, connection.request("PIN", body=b"[]")), 1.0)
 
 
 def test_one_with_half_an_answer_unread_is_not_used_again() -> None:
-    """The next answer would be the rest of that one, and each later one the answer before it."""
+    """Otherwise the next request would read the rest of this response, and each later one its predecessor's."""
     far = Answering(b"PART 2\r\n[]OK 0\r\nOK 2\r\n{}")
 
     def use(connection: Connection, is_reused: bool) -> None:

@@ -1,4 +1,4 @@
-"""A node that hears of very many members at once goes on with everything else meanwhile."""
+"""Tests the gossip driver: large and forged messages, indirect probes and seed discovery."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_an_identity_at_thousands_of_addresses_is_looked_for_at_few_at_once(goss
 def test_what_is_wrong_with_a_member_that_is_probed_for_another_one_is_not_the_helpers_fault(
     fault: type[errors.P2pfsError]
 ) -> None:
-    """Any other answer than NOT_FOUND ends the connection, and the helper would be avoided for it."""
+    """Any error other than NOT_FOUND closes the connection, and the helper would be avoided because of it."""
     def ping(peer: object, timeout_s: float) -> float:
         raise fault("rubbish")
 

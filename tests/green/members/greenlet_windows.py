@@ -1,4 +1,4 @@
-"""A lane has as many connections in use as it is wide just now, and closes what was idle for long."""
+"""Tests that a connection pool follows its changing size, and closes connections that were idle for long."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MOST = 6
 
 
 class Opened:
-    """A connection that only knows whether it is closed."""
+    """A fake connection that only records whether it is closed."""
 
     def __init__(self) -> None:
         self.is_broken = self.is_answering = self.is_closed = False
@@ -26,13 +26,13 @@ class Opened:
 
 
 def settle() -> None:
-    """Let everybody go as far as he can."""
+    """Let all greenlets run until they block."""
     for _ in range(4):
         green.sleep(0)
 
 
 class World:
-    """A lane whose users stay until they are let go."""
+    """A pool whose users hold their connections until the test releases them."""
 
     def __init__(self, group: green.Group) -> None:
         self.width = MOST
@@ -52,14 +52,14 @@ class World:
         self.inside.remove(leave)
 
     def come(self, count: int) -> int:
-        """So many more want one; how many are inside now."""
+        """Add `count` users; return how many now hold a connection."""
         for _ in range(count):
             self._group.spawn("user", self.lane.use, self._stay, 10.0)
         settle()
         return len(self.inside)
 
     def leave(self, count: int) -> int:
-        """So many go, and those who wait come in; how many are inside now."""
+        """Release `count` users, which admits waiting ones; return how many now hold a connection."""
         for leave in self.inside[:count]:
             leave.set()
         settle()

@@ -1,4 +1,4 @@
-"""Hunting for a block among members that hang or say what is not so."""
+"""Tests hedged reads against members that hang or lie."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SOON_S = 1.5
 
 
 def strangers(world: World, cid: CID) -> list[ScriptedPeer]:
-    """Members that should not have the block."""
+    """Return the members that do not own the block."""
     return [peer for id, peer in world.peers.items() if id not in world.owners(cid)]
 
 
@@ -112,7 +112,7 @@ def test_the_last_of_many_is_found_and_when_nobody_has_it_all_were_asked() -> No
 
 
 def test_a_member_may_be_asked_twice_at_once() -> None:
-    """By its rank, and because the search found it."""
+    """This happens when it is chosen by its rank and also found by the search."""
     world = World(3)
     cid, data = block_owned_by_others(world)
     peer = next(iter(world.peers.values()))

@@ -1,4 +1,4 @@
-"""A directory on its way in: many folders, deep ones, and a client that goes away in the middle."""
+"""Tests ingesting directories: wide and deep trees, and a client that disconnects midway."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def work(world: World) -> Iterator[Ingest]:
 
 
 def send_folders(work: Ingest, count: int, roots: list[Link]) -> None:
-    """As many folders in one, the even ones empty, the odd ones with a small file."""
+    """Send a directory with `count` subdirectories. The even ones are empty and the odd ones hold a small file."""
     root = Folder(work, roots.append)
     for number in range(count):
         folder = Folder(work, root.expect(b"%d" % number))
@@ -103,7 +103,7 @@ def test_a_folder_in_five_hundred_others_is_done_by_its_last_entry(work: Ingest)
 
 def test_small_files_travel_in_few_messages_and_those_that_are_there_not_at_all(world: World) -> None:
     def store(first: int, is_dry: bool = False) -> Ingest:
-        """100 files that nobody has from that number on, or has."""
+        """Store 100 small files whose contents are numbered from `first`."""
         with contextlib.closing(
             Ingest(world.local, world.replicator, world.buffers, Profile(), 2, lambda: 2, is_dry)
         ) as work:

@@ -1,4 +1,4 @@
-"""A store that takes long keeps its blocks young, and notices when one is gone."""
+"""Tests that a long store renews the leases of its blocks, and notices when one is gone."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DEADLINE_S = 30.0
 
 
 class Asked(ScriptedPeer):
-    """Counts what is renewed at it."""
+    """A peer that records its HAVE requests and renewed blocks."""
 
     def __init__(self, peer: ScriptedPeer) -> None:
         super().__init__(peer.member)
@@ -54,7 +54,7 @@ def new_block(codec: int = RAW) -> CID:
 
 
 def keep(world: World, cid: CID, *ids: str) -> None:
-    """These have the block."""
+    """Put the block on these nodes."""
     for id in ids:
         if id == "me":
             world.local.store._blocks[cid.multihash] = b""  # type: ignore[attr-defined]
@@ -130,7 +130,7 @@ def test_a_copy_on_the_last_rank_counts_and_one_that_is_nowhere_fails_the_store(
     last = [id for id in world.owners(leaf, 5) if id != "me"][-1]
     keep(world, leaf, last)
     work.note(leaf)
-    assert work.finish(1, never) is None  # it did not take long: nobody is asked
+    assert work.finish(1, never) is None  # the store was short, so no peer is asked
     assert not any(asked(world, id).asked for id in world.peers)
     assert work.renew() == 1
     world.peers[last].blocks.clear()
@@ -171,7 +171,7 @@ def test_a_long_list_of_blocks_is_in_a_file_and_renewed_all_the_same(
         leaf = new_block()
         keep(world, leaf, "n1", "n2")
         work.note(leaf)
-    work.note(CID(RAW, b"\0\x01x"))  # a CID that holds its data: there is no block
+    work.note(CID(RAW, b"\0\x01x"))  # an identity CID, which has no block
     assert work._size == 3000 * leases.ROW
     assert work._rows._rolled  # type: ignore[attr-defined]
     assert work.renew() == 2

@@ -1,4 +1,4 @@
-"""Files that somebody writes to while the node reads them: what is stored, and what is said of it."""
+"""Tests what is stored and reported for files that are modified while the node reads them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ FIRST = os.urandom(2 * MIB + 7)
 
 
 class Writer:
-    """Does something to a file whenever its first bytes were read."""
+    """Calls `act` whenever the start of the file has been read."""
 
     def __init__(self, path: Path, act: Callable[[int], None]) -> None:
         self.readings = 0
@@ -36,7 +36,7 @@ class Writer:
         if not at:
             self.readings += 1
             self._act(self.readings)
-            os.utime(self._path, ns=(0, self.readings))  # as the next tick of a clock would
+            os.utime(self._path, ns=(0, self.readings))  # simulate the next clock tick
         return done
 
 
@@ -52,7 +52,7 @@ def work(request: pytest.FixtureRequest) -> Iterator[Ingest]:
 def store(
     work: Ingest, path: Path, monkeypatch: pytest.MonkeyPatch, act: Callable[[int], None], keeps: bool = False
 ) -> tuple[object, bool]:
-    """The link of what was stored, and whether the file is said to have been so."""
+    """Store the file while `act` modifies it; return its link, and whether it is reported as consistent."""
     before = work.bytes
     monkeypatch.setattr(os, "preadv", Writer(path, act).preadv)
     with path.open("rb") as opened:

@@ -1,4 +1,4 @@
-"""This node's own disk for greenlets, after an unclean stop: what is stored is counted while others read."""
+"""Tests `LocalStore` after an unclean stop, when disk usage is recounted while reads continue."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ THREADS = 2
 
 
 class Site:
-    """A disk whose count waits in its thread until a test lets it go on."""
+    """A store whose recount blocks in its thread until the test releases it."""
 
     def __init__(self, folder: Path) -> None:
-        DiskStore(folder).put(BLOCK, DATA)  # and no clean stop
+        DiskStore(folder).put(BLOCK, DATA)  # never closed, as after a crash
         store = DiskStore(folder, max_size=10 * len(DATA))
         sizes, self.may_count = store._recount._sizes, threading.Event()
         self.counts, self.counting = 0, threading.Event()
@@ -48,7 +48,7 @@ class Site:
         self.kept += is_new
 
     def await_counting(self) -> None:
-        """Until the count has begun; all that was spawned had its turn by then."""
+        """Wait until the recount has started. All spawned greenlets have run by then."""
         waits = green.NativePool("waits", 1)
         assert waits.run(self.counting.wait, 30)
         waits.close()
@@ -68,7 +68,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
 
 def test_many_that_write_while_the_disk_is_counted_keep_nobody_from_reading(site: Site) -> None:
     for number in range(4 * THREADS):
-        site.group.spawn("put", site.put, 100 + 70_000 * (number % 2) + number)  # small ones take another way
+        site.group.spawn("put", site.put, 100 + 70_000 * (number % 2) + number)  # small blocks take another code path
     site.await_counting()
     with green.deadline(10.0, "reading"):
         assert site.local.read(BLOCK, memoryview(bytearray(wire.MAX_BLOCK))) == len(DATA)

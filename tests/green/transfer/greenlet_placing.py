@@ -1,4 +1,4 @@
-"""Placing a block where some of the nodes hang: the store goes on, and who hangs costs it once, not for each block."""
+"""Tests replication when some nodes hang: the store continues, and a hung node delays it once, not for every block."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.green.world import ScriptedPeer, World, block_owned_by_others, rememb
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tenths of a second instead of seconds."""
+    """Shorten the timeouts from seconds to tenths of a second."""
     monkeypatch.setattr(replicate, "GRACE_S", 0.2)
     monkeypatch.setattr(replicate, "SLOW_S", 0.3)
 
@@ -31,23 +31,23 @@ def world() -> Iterator[World]:
 
 
 def put(world: World, wanted: int, quorum: int, cid: CID, data: bytes) -> tuple[set[str], float]:
-    """Who holds it, and the seconds that it took; nobody reads the buffer any more."""
+    """Replicate a block; return its holders and the elapsed seconds. Checks that the buffer is no longer in use."""
     view = memoryview(bytearray(data))
     begin = time.monotonic()
     copies = world.replicator.put(cid, view, wanted, quorum, remember_nothing)
     took_s = time.monotonic() - begin
-    view.release()  # would be refused if somebody still had a hold on it
+    view.release()  # raises if the buffer is still exported
     return set(copies.holders), took_s
 
 
 def new_block(size: int = 1000) -> tuple[CID, bytes]:
-    """Some block, whoever should have it."""
+    """Return a random block with any owners."""
     data = random.randbytes(size)
     return CID(RAW, multihash(SHA2_256, data)), data
 
 
 def hang(world: World, *ids: str) -> list[ScriptedPeer]:
-    """These do not answer any more."""
+    """Make these peers stop responding."""
     peers = [world.peers[id] for id in ids]
     for peer in peers:
         peer.hangs = True
@@ -145,7 +145,7 @@ def test_when_everybody_hangs_the_error_names_them(world: World) -> None:
 
 
 def place_all(world: World, blocks: list[tuple[CID, bytes]]) -> tuple[int, int]:
-    """The blocks of one store; how often a member was asked for one, and how many were sent."""
+    """Replicate the blocks as one store; return the number of HAVE queries and of blocks sent."""
     expected = replicate.Expectation()
     for peer in world.peers.values():
         peer.questions = peer.puts = 0
@@ -171,7 +171,7 @@ def test_a_store_stops_asking_who_lacks_everything_and_sends_nothing_that_is_the
 
 
 def put_together(world: World, count: int = 40) -> tuple[list[replicate.Copies | errors.P2pfsError], float]:
-    """What became of small blocks that two should have, and the seconds that it took."""
+    """Store small blocks with two replicas each; return their outcomes and the elapsed seconds."""
     blocks = [(cid, memoryview(data)) for cid, data in (new_block() for _ in range(count))]
     begin = time.monotonic()
     return world.replicator.put_small(blocks, 2, 2), time.monotonic() - begin

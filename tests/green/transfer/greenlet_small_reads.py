@@ -1,4 +1,4 @@
-"""Small blocks in messages: to peers that are scripted, and from them."""
+"""Tests batched reads and writes of small blocks against scripted peers."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def files(count: int, size: int = 100) -> dict[CID, bytes]:
 
 
 def spread(world: World, wanted: dict[CID, bytes]) -> None:
-    """Each at its owners."""
+    """Put each block on its owners."""
     for cid, data in wanted.items():
         for id in world.owners(cid):
             if id == "me":

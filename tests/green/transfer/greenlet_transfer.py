@@ -1,4 +1,4 @@
-"""Parts of a node with peers that are scripted: placing, hunting, buffers. The disks are real or in memory."""
+"""Tests replication, hedged reads, ingest and buffer pools against scripted peers."""
 
 from __future__ import annotations
 
@@ -118,12 +118,12 @@ BY_CONTENT = Profile("fastcdc", 16 * 1024, 4096, 64 * 1024, max_links=8, is_fixe
 
 
 def ingest(world: World, profile: Profile = FIXED) -> Ingest:
-    """A store of small leaves."""
+    """Return an `Ingest`, by default with small leaves."""
     return Ingest(world.local, world.replicator, world.buffers, profile, 2, lambda: 2)
 
 
 def feed(data: bytes) -> Any:
-    """`read` for add_stream, in pieces of odd sizes."""
+    """Return a `read` function for `add_stream` that delivers pieces of random sizes."""
     position = 0
 
     def read(view: memoryview) -> int:
@@ -202,7 +202,7 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
         assert transfer.bytes == 20 * MIB
         assert back.read_bytes() == sparse.read_bytes()
         assert back.stat().st_blocks * 512 <= MIB
-    with back.open("r+b") as opened:  # an earlier try of something else left bytes where the hole is
+    with back.open("r+b") as opened:  # an earlier download left other bytes where the hole is
         opened.write(b"x" * 2 * MIB)
         opened.flush()
         reader.fetch_into(link.cid, opened.fileno(), Transfer())
@@ -219,7 +219,7 @@ def test_stores_for_buckets_learn_together_whom_not_to_ask(
         config=SimpleNamespace(cluster=settings, storage=settings), cluster=SimpleNamespace(quorum=int, limited=int),
         local=world.local, replicator=world.replicator, own_buffers=world.buffers,
     )
-    for _ in range(ASK_FIRST * len(world.peers)):  # each block goes to one of them at least
+    for _ in range(ASK_FIRST * len(world.peers)):  # each block goes to at least one peer
         with closing(new_ingest(services, options)) as work:
             file = FileIngest(work, wants_sha256=False)
             add_stream(file, io.BytesIO(random.randbytes(100_000)).readinto, world.paced)
@@ -285,7 +285,7 @@ def test_a_file_that_became_shorter_is_refused_and_its_buffers_are_given_back(wo
     shorten.spawn("truncate", os.truncate, path, 3 * MIB)
     with pytest.raises(errors.Refused, match="/file' became shorter"), work.source(fd):
         add_descriptor(file, fd, b"file")
-    os.fstat(fd)  # other leaves may read from it still
+    os.fstat(fd)  # still open, since other leaves may be reading from it
     work.close()
     assert world.buffers.in_use == 0
     with pytest.raises(OSError, match="Bad file descriptor"):
@@ -390,7 +390,7 @@ def test_readers_that_pause_let_go_of_what_they_fetched_ahead_and_go_on_where_th
     paused = reader.in_order(cids)
     first = next(paused)
     assert paced.in_use == 4
-    assert [bytes(block) for _, block in reader.in_order(cids)] == blocks  # waits for the pool, and gets some of it
+    assert [bytes(block) for _, block in reader.in_order(cids)] == blocks  # waits for buffers, and gets some
     assert bytes(first[1]) == blocks[0]
     assert [bytes(block) for _, block in paused] == blocks[1:]
     assert paced.in_use == 0
@@ -399,7 +399,7 @@ def test_readers_that_pause_let_go_of_what_they_fetched_ahead_and_go_on_where_th
 
 @pytest.fixture
 def shared(world: World) -> Iterator[tuple[Reader, list[CID]]]:
-    """A reader of four buffers, two of them one party's, and twenty blocks that are here."""
+    """A reader with four buffers, at most two per client, and twenty local blocks."""
     reader = Reader(world.local, world.fetcher, world.buffers, BufferPool("paced", 8 * MIB))
     blocks = [random.randbytes(1000) for _ in range(20)]
     cids = [CID(RAW, multihash(SHA2_256, data)) for data in blocks]
@@ -455,7 +455,7 @@ def test_a_source_that_fails_in_the_middle_of_reading_costs_no_buffer(world: Wor
     for _ in range(5):
         with pytest.raises(errors.NotFound):
             list(reader.in_order(source()))
-    assert reader._group.join(30)  # what was on its way is given back when it has arrived
+    assert reader._group.join(30)  # buffers of reads in flight are returned when those finish
     assert world.paced.in_use == 0
     reader.close()
 
@@ -482,4 +482,4 @@ def test_no_copy_reads_the_buffer_after_a_put_was_cut_off(world: World) -> None:
     group.spawn("put", world.replicator.put, cid, view, 2, 2, remember_nothing)
     assert any(world.peers[id].is_asked.wait(30) for id in world.owners(cid))
     group.close()
-    view.release()  # would be refused if somebody still had a hold on it
+    view.release()  # raises if the buffer is still exported

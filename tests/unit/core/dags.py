@@ -1,4 +1,4 @@
-"""A dictionary as block store, and builders over it: what the content tests share."""
+"""An in-memory block store and DAG builders, shared by the content tests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from p2pfs.core.ipld.profile import Profile
 
 
 class Blocks:
-    """Blocks by multihash. `load` is what dag functions want; `loaded` tells what they asked for."""
+    """Blocks by multihash. Pass `load` to the DAG functions; `loaded` records what they requested."""
 
     def __init__(self, blocks: Iterable[Block] = ()) -> None:
         self.sizes: dict[bytes, int] = {}
@@ -25,7 +25,7 @@ class Blocks:
             self.put(block)
 
     def put(self, block: Block, keeps: bool = True) -> CID:
-        """Remember a block; without `keeps`, its size alone."""
+        """Store a block, or without `keeps` only its size."""
         self.sizes[block.cid.multihash] = len(block.data)
         if keeps:
             assert matches(block.cid.multihash, block.data)
@@ -33,36 +33,36 @@ class Blocks:
         return block.cid
 
     def load(self, cid: CID) -> bytes:
-        """As the node's loader does."""
+        """Return a block or raise NotFound, like the node's loader."""
         self.loaded.append(cid)
         if cid.multihash not in self.data:
             raise errors.NotFound(f"{cid} is not here")
         return self.data[cid.multihash]
 
     def block(self, cid: CID) -> bytes:
-        """Any block, a leaf or identity one too."""
+        """Return any block, including leaves and identity CIDs, without recording the access."""
         return cid.multihash[2:] if cid.is_identity else self.data[cid.multihash]
 
 
 def raw(data: bytes) -> Block:
-    """A raw block."""
+    """Build a raw block."""
     return Block(CID(RAW, multihash(SHA2_256, data)), data)
 
 
 def node(links: Iterable[tuple[CID, bytes, int]], data: bytes) -> Block:
-    """Any dag-pb block, right or wrong."""
+    """Build a dag-pb block without validating it."""
     block = dagpb.encode([(cid.encode(), name, tsize) for cid, name, tsize in links], data)
     return Block(CID(DAG_PB, multihash(SHA2_256, block)), block)
 
 
 def file_node(children: Iterable[tuple[CID, int]]) -> Block:
-    """A branch of a file."""
+    """Build a file branch from (CID, size) pairs."""
     children = list(children)
     return node([(cid, b"", size) for cid, size in children], unixfs.encode_file([size for _, size in children]))
 
 
 def add_file(pieces: Iterable[bytes], profile: Profile, store: Blocks, keeps: bool = True) -> Link:
-    """A file from pieces of any length, with one buffer of a window."""
+    """Build a file from pieces of any length, buffering one chunker window at a time."""
     cutter = Cutter(profile)
     layout = BalancedLayout(profile)
     buffer = bytearray()
@@ -89,7 +89,7 @@ def add_file(pieces: Iterable[bytes], profile: Profile, store: Blocks, keeps: bo
 
 
 def content(store: Blocks, cid: CID, start: int = 0, stop: int = 1 << 62) -> Iterator[memoryview]:
-    """Bytes of a file through `dag.spans`."""
+    """Yield a file's bytes through `dag.spans`."""
     if cid.codec == RAW:
         stop = min(stop, len(store.block(cid)))
     for span in dag.spans(store.load, cid, start, stop):
@@ -97,7 +97,7 @@ def content(store: Blocks, cid: CID, start: int = 0, stop: int = 1 << 62) -> Ite
 
 
 def sha256_of(store: Blocks, cid: CID) -> tuple[int, str]:
-    """(size, SHA-256) of a file."""
+    """Return a file's size and SHA-256."""
     hasher, size = hashlib.sha256(), 0
     for piece in content(store, cid):
         hasher.update(piece)

@@ -1,4 +1,4 @@
-"""What the audit does about a block: by hand for the cases of the design, by properties for all others."""
+"""Tests the audit's decisions about a block, with examples for the designed cases and properties for the rest."""
 
 from typing import NamedTuple
 

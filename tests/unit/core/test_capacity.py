@@ -1,4 +1,4 @@
-"""How much more fits, and how much a directory holds."""
+"""Tests the estimate of usable space, and the content size of a directory."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.unit.core.dags import Blocks, file_node, node, raw
 @given(st.lists(st.integers(0, 12), max_size=5), st.integers(1, 4))
 def test_as_many_blocks_fit_as_can_be_placed(free: list[int], copies: int) -> None:
     left, placed = list(free), 0
-    while len(left) >= copies and sorted(left)[-copies] > 0:  # always where most room is left
+    while len(left) >= copies and sorted(left)[-copies] > 0:  # always use the members with the most free space
         for index in sorted(range(len(left)), key=left.__getitem__)[-copies:]:
             left[index] -= 1
         placed += 1

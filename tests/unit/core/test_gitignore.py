@@ -1,4 +1,4 @@
-"""What lines of a .gitignore leave out, beside git itself."""
+"""Compares .gitignore matching with git itself."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def drawn_patterns(draw: random.Random) -> list[str]:
 
 
 def draw_tree(draw: random.Random, folder: Path, depth: int = 0) -> None:
-    """Files and folders, some of which have patterns of their own."""
+    """Create a random tree in which some directories have their own ignore file."""
     if not depth or draw.random() < 0.3:
         (folder / os.fsdecode(IGNORE)).write_text("\n".join(drawn_patterns(draw)))
     for name in draw.sample(NAMES, 4):
@@ -45,7 +45,7 @@ def test_it_is_what_git_leaves_out(tmp_path: Path) -> None:
     for tree in trees:
         tree.mkdir()
         draw_tree(draw, tree)
-    # Each in a folder of its own: one git for all of them.
+    # Each tree has its own directory, so one run of git covers them all.
     git = ["git", "-C", str(tmp_path)]
     subprocess.run([*git, "init", "-q"], check=True)
     listed = subprocess.run(

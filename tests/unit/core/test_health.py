@@ -1,4 +1,4 @@
-"""The verdict: which word, why, how much is left, and when it is done."""
+"""Tests the health verdict, its reasons, the remaining work and the time estimate."""
 
 import json
 
@@ -19,7 +19,7 @@ def judged(figures: dict[str, Figures] | None = None, away: tuple[Away, ...] = (
     return judge(ALL_WELL if figures is None else figures, away, silent, wanted, 3, rate, is_current)
 
 
-# --- figures -----------------------------------------------------------------------------------------
+# --- audit counts ------------------------------------------------------------------------------------
 
 @given(FIGURES)
 def test_figures_travel(figures: Figures) -> None:

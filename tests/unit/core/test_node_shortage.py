@@ -1,4 +1,4 @@
-"""When too few nodes are left for the replicas, and what `status` and `df` make of it."""
+"""Tests what `status` and `df` report when too few nodes are left for the replication factor."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def test_no_repair_is_counted_down_that_cannot_happen() -> None:
     assert (found.verdict, found.left_bytes, found.time_to_go_s) == ("degraded", 0, None)
     assert found.reasons[0] == "2 of 3 replicas, and no node for a third: bring back c, or add a node"
     assert found.reasons[-1] == "dead: c"
-    # Of four nodes, the two that are left do get more shards.
+    # With four members, the two survivors do take over shards.
     found = judge(figures, [Away("c", 500), Away("d", 500)], [], 3, 3, 1, True, shortage=Shortage(2, 3, ("c", "d")))
     assert "taken over in" in found.reasons[-1]
 

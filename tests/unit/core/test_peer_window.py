@@ -1,4 +1,4 @@
-"""The window towards one member follows the delay of the way, as long as blocks do not wait for each other on it."""
+"""Tests that a peer's transfer window grows with latency, but only while blocks do not queue on the link."""
 
 import math
 
@@ -13,7 +13,7 @@ round_trips = st.floats(0, 60)
 
 
 def after(*round_trips_s: float, blocks_s: tuple[float, ...] = (0.1,) * MAX_WINDOW) -> int:
-    """The size after these answers and these blocks."""
+    """Return the window size after these round trips and block transfers."""
     window = Window()
     for round_trip_s in round_trips_s:
         window.note(round_trip_s)
@@ -45,7 +45,7 @@ def test_a_way_that_is_long_is_not_taken_for_a_narrow_one() -> None:
 
 
 def wait_s(line_bytes_s: float, delay_s: float) -> float:
-    """The longest that a block takes on a line of that rate which all share, after the first hundred."""
+    """Return the longest transfer time, after the first hundred blocks, on a link whose bandwidth they share."""
     window = Window()
     window.note(delay_s)
     longest = 0.0

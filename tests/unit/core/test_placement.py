@@ -26,7 +26,7 @@ def shares(placement: Placement, n: int) -> Counter[str]:
 
 
 def worst_error(candidates: list[Candidate], n: int) -> float:
-    """How far the unluckiest member is from its weight's share, as a fraction of that share."""
+    """Return the largest relative deviation of any member from its weighted share."""
     found = shares(Placement(candidates), n)
     total = sum(candidate.weight for candidate in candidates)
     return max(abs(found[c.id] / (SHARDS * n * c.weight / total) - 1) for c in candidates)
@@ -126,7 +126,7 @@ def test_the_order_of_the_candidates_does_not_matter(permutation: list[int], sha
 
 
 def test_nodes_of_one_machine_are_one_zone_and_all_others_stay_where_they_were() -> None:
-    """Also while some nodes are of a version that names no zone: each is one of its own then."""
+    """This also holds while some nodes run a version that reports no zone: each of those is its own zone."""
     at = [f"10.0.0.{number}:4801" for number in range(5)]
 
     def placed(zones: list[str]) -> list[tuple[str, ...]]:

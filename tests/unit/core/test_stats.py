@@ -1,4 +1,4 @@
-"""The pictures that members tell of themselves add up to one of the cluster."""
+"""Tests aggregating the members' shard maps and traffic series over the cluster."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_who_counts_a_shard_says_how_it_is_and_of_two_the_one_who_sees_it_worse(
     maps = [WHOLE + UNKNOWN + BELOW, UNKNOWN + UNKNOWN + SINGLE]
     found = stats.worst([text.ljust(SHARDS, UNKNOWN) for text in maps])
     assert found == (WHOLE + UNKNOWN + SINGLE).ljust(SHARDS, UNKNOWN)
-    assert stats.worst([]) == UNKNOWN * SHARDS  # nobody answered: that is not healthy
+    assert stats.worst([]) == UNKNOWN * SHARDS  # no response must not look healthy
 
 
 def test_hours_of_different_length_end_together() -> None:

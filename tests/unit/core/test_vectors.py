@@ -24,7 +24,7 @@ from tests.vectors import recipes
 VECTORS = Path(__file__).parents[2] / "vectors"
 ALL = json.loads((VECTORS / "public.json").read_text())
 CHUNKERS = {"unixfs-v1-2025": "fixed-1MiB", "kubo-cidv1-256k": "fixed-256KiB"}
-"""Our names; unixfs-v0-2015 is only read, never written."""
+"""Maps the vectors' profiles to our chunkers. unixfs-v0-2015 is only read, never written."""
 
 
 def profile_of(case: dict[str, Any]) -> Profile:
@@ -104,7 +104,7 @@ def root_of(name: str) -> CID:
 
 
 def everything(store: Blocks, root: CID) -> Iterator[tuple[bytes, CID]]:
-    """(path, CID) of all entries below a directory."""
+    """Yield the path and CID of every entry below a directory."""
     stack = [(b"", root)]
     while stack:
         path, cid = stack.pop()
@@ -166,7 +166,7 @@ def check_entry(store: Blocks, cid: CID, entry: dict[str, Any]) -> None:
 
 
 def exported(store: Blocks, root: CID) -> set[bytes]:
-    """The blocks of our own CAR of a root, read back."""
+    """Export a root as a CAR, read it back, and return its blocks' multihashes."""
     parts = [car.header([root])]
     for visit in dag.walk(store.load, root):
         data = store.block(visit.cid)
@@ -274,7 +274,7 @@ def test_a_doubling_file_has_a_size_and_ranges_and_41_blocks() -> None:
     assert sum(span.length for span in found) == 1000
     assert found[0].offset == start
     assert len(store.loaded) < 200
-    # The same bytes at another place of the repeating file.
+    # The file repeats, so an earlier offset has the same bytes.
     assert b"".join(dag.span_payload(span, store.block(span.cid)) for span in found) == b"".join(
         dag.span_payload(span, store.block(span.cid))
         for span in dag.spans(store.load, root, start % 300, start % 300 + 1000)
@@ -295,7 +295,7 @@ def as_v0(link: Link) -> Link:
 
 
 def build_v0(recipe: dict[str, Any], store: Blocks) -> Link:
-    """What the old default of `ipfs add` makes: dag-pb leaves; for files of up to 174 of them."""
+    """Build what `ipfs add` used to by default, with dag-pb leaves. Supports files of up to 174 leaves."""
     made = profile("fixed-256KiB")
     if recipe["kind"] == "dir":
         links = [(name.encode(), build_v0(child, store)) for name, child in recipes.entries(recipe)]

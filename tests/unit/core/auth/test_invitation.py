@@ -1,4 +1,4 @@
-"""The token of an invitation: what is printed is what is read, and anything else is refused."""
+"""Tests that invitation tokens round-trip, and that any other text is rejected."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ TEXT = format_token(TOKEN)
 
 
 def by_hand(body: bytes) -> str:
-    """What somebody who knows the form can make of any bytes."""
+    """Encode arbitrary bytes as a token with a valid checksum."""
     checksum = hashlib.sha256(b"p2pfs invitation" + body).digest()[:4]
     return PREFIX + base64.b32encode(body + checksum).decode().rstrip("=").lower()
 
@@ -55,7 +55,7 @@ def test_a_token_is_read_as_it_was_written(token: InvitationToken) -> None:
 
 
 def test_the_form_is_fixed() -> None:
-    # By hand: version, 5 bytes of time, half a fingerprint, the secret, the address, 4 bytes of SHA-256.
+    # Version, 5 bytes of expiry, half a fingerprint, the secret, the address, and 4 bytes of SHA-256.
     fields = [b"\x01", bytes.fromhex("006b49d200"), bytes.fromhex(TOKEN.cluster), bytes(range(16)), b"10.0.0.1:4801"]
     assert by_hand(b"".join(fields)) == TEXT
 

@@ -1,4 +1,4 @@
-"""Tokens for HTTP: what is read is what was made, with that key, until then; anything else is refused, unquoted."""
+"""Tests HTTP tokens: they verify with their key until they expire; others are rejected without being quoted."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_a_token_is_read_as_it_was_made(role: str, expires: int, id_bytes: bytes
 
 
 def by_hand(head: bytes) -> str:
-    """A token that begins with these bytes, signed as one of ours."""
+    """Return a validly signed token that begins with these bytes."""
     body = head + bytes.fromhex("006b49d200") + bytes(range(20))
     proof = hmac.digest(KEY, body, hashlib.sha256)[:16]
     return tokens.PREFIX + base64.b32encode(body + proof).decode().rstrip("=").lower()

@@ -1,4 +1,4 @@
-"""The balanced layout against a builder that sees all leaves at once."""
+"""Compares the streaming balanced layout with a builder that sees all leaves at once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CARs: what is written is read; what is broken, lying or endless is refused before it costs anything."""
+"""Tests that CARs round-trip, and that corrupt or oversized input is rejected before memory is allocated for it."""
 
 from __future__ import annotations
 

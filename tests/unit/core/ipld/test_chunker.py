@@ -1,4 +1,4 @@
-"""Cutting: arithmetic for fixed sizes; FastCDC the same however the bytes arrive."""
+"""Tests fixed-size chunking, and that FastCDC boundaries do not depend on how the input is buffered."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NOISE = random.Random(1).randbytes(200_000)
 
 
 def cuts(data: bytes, made: Profile) -> list[int]:
-    """Leaf lengths, cut one by one, each from a window that holds just what it needs: the definition."""
+    """The reference chunker: return the leaf lengths, finding each one in its own minimal window."""
     cutter, pos, lengths = Cutter(made), 0, []
     while pos < len(data):
         window = data[pos : pos + cutter.window_bytes]
@@ -92,7 +92,7 @@ def test_an_insertion_moves_few_cuts() -> None:
     ]),
 ])
 def test_the_parameters_behind_the_chunker_names_are_pinned(chunker: str, cid: str, lengths: list[int]) -> None:
-    # These fix the CIDs of everything stored with these names: they may never change.
+    # These determine the CIDs of everything stored with these chunkers, so they must never change.
     data = b"".join(hashlib.shake_128(b"p2pfs-cdc-%d" % block).digest(65536) for block in range(96))
     assert cuts(data, profile(chunker)) == lengths
     assert str(add_file([data], profile(chunker), Blocks()).cid) == cid

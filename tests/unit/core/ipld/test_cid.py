@@ -1,4 +1,4 @@
-"""CIDs and multihashes: one spelling each, every text form, and BadCid for anything else."""
+"""Tests CIDs and multihashes: canonical encodings, every text form, and BadCid for anything else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reading DAGs: ranges, paths, walks; and strangers' DAGs that lie, loop or never end."""
+"""Tests DAG ranges, paths and walks, including hostile DAGs that are inconsistent, too deep or too large."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CONTENT = bytes(range(256)) * 4
 
 
 def inline_file(data: bytes, children: list[tuple[CID, int]] | None = None) -> Block:
-    """A file node with data in it, as CIDv0 leaves and trickle branches have."""
+    """Build a file node with inline data, as in CIDv0 leaves and trickle branches."""
     children = children or []
     total = len(data) + sum(size for _, size in children)
     message = b"\x08\x02\x12%b%b\x18%b" % (varint(len(data)), data, varint(total))
@@ -96,9 +96,9 @@ LEAF = raw(b"0123456789")
 
 
 @pytest.mark.parametrize("root", [
-    node([(LEAF.cid, b"", 10)], size_message([10], 11)),  # filesize lies
-    node([(LEAF.cid, b"", 10)], size_message([10, 5], 15)),  # a blocksize more
-    node([(LEAF.cid, b"", 10)], size_message([], 0)),  # a blocksize less
+    node([(LEAF.cid, b"", 10)], size_message([10], 11)),  # wrong filesize
+    node([(LEAF.cid, b"", 10)], size_message([10, 5], 15)),  # one blocksize too many
+    node([(LEAF.cid, b"", 10)], size_message([], 0)),  # one blocksize too few
     node([(LEAF.cid, b"name", 10)], size_message([10], 10)),  # a named chunk
     file_node([(LEAF.cid, 9)]),  # the leaf is longer
     file_node([(LEAF.cid, 11)]),  # the leaf is shorter

@@ -1,4 +1,4 @@
-"""dag-json and dag-cbor: their links are found, whatever a stranger wrote."""
+"""Tests finding the links in untrusted dag-json and dag-cbor blocks."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""dag-pb: canonical writing, liberal but bounded reading."""
+"""Tests dag-pb: canonical encoding, and lenient but bounded decoding."""
 
 from __future__ import annotations
 

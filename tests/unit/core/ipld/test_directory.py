@@ -1,4 +1,4 @@
-"""Directories: names, order, the threshold, symbolic links."""
+"""Tests building directories: names, order, the HAMT threshold and symbolic links."""
 
 from __future__ import annotations
 
@@ -64,10 +64,10 @@ def test_the_size_that_decides_is_the_size_of_the_block(shapes: list[tuple[int, 
 @pytest.mark.parametrize("counts_block_bytes", [True, False])
 def test_a_directory_is_sharded_only_beyond_the_threshold(counts_block_bytes: bool) -> None:
     made = Profile(counts_block_bytes=counts_block_bytes)
-    # 45 bytes around each name in a block, 36 for the CID alone in the old way of counting.
+    # Each name has 45 bytes of overhead in a block; the old estimate counts only the CID's 36.
     each = (45 if counts_block_bytes else 36) + 100
     count, rest = divmod(HAMT_THRESHOLD_BYTES - (4 if counts_block_bytes else 0), each)
-    rest -= counts_block_bytes  # The last name has over 127 bytes, so its length has two.
+    rest -= counts_block_bytes  # The last name has over 127 bytes, so its length takes two bytes.
     entries = [Entry(b"%0100d" % index, LEAF, 1) for index in range(count - 1)]
     at = [*entries, Entry(b"n" * (100 + rest), LEAF, 1)]
     over = [*entries, Entry(b"n" * (101 + rest), LEAF, 1)]

@@ -1,4 +1,4 @@
-"""Sharded directories: the hash, the tree, and shards that lie."""
+"""Tests sharded directories: the name hash, the trie, and malformed shards."""
 
 from __future__ import annotations
 

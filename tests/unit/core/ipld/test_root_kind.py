@@ -1,4 +1,4 @@
-"""The kind of a root at a glance is what decoding all of it says."""
+"""Tests that the fast lookup of a root's file type agrees with a full decode."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SHA-256 by several threads that meet, beside hashlib's."""
+"""Compares the C implementation of SHA-256 with hashlib, also under concurrent use."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_what_is_no_bytes():
 
 
 def test_threads_that_meet():
-    """Each hashes what others may hand to it, and gets back what it had handed over."""
+    """Threads may hash blocks for each other, but each must get the digests of its own input."""
     draw = random.Random(7)
     blocks = [draw.randbytes(draw.choice([70_000, 200_001, 1_048_576])) for _ in range(12)]
     wanted = [hashlib.sha256(block).digest() for block in blocks]
@@ -74,7 +74,7 @@ def test_hashes_that_go_on_meet_others_and_each_other():
 
 
 def test_a_child_that_was_forked_while_a_thread_hashed_can_hash():
-    """The child has no such thread, so it must not wait for it."""
+    """The child does not inherit that thread, so it must not wait for it."""
     block, is_over = bytes(4 * 1024 * 1024), threading.Event()
     wanted = hashlib.sha256(block).digest()
 
@@ -97,7 +97,7 @@ def test_a_child_that_was_forked_while_a_thread_hashed_can_hash():
 
 @pytest.mark.parametrize("named", [{"data": b"abc"}, {"string": b"abc"}, {"data": b"abc", "usedforsecurity": False}])
 def test_arguments_by_the_names_that_hashlib_has(named):
-    """`string` before Python 3.13, `data` since."""
+    """The argument is called `string` before Python 3.13, and `data` since."""
     assert sha256(**named).digest() == hashlib.sha256(b"abc").digest()
 
 

@@ -1,4 +1,4 @@
-"""The UnixFS message."""
+"""Tests encoding and decoding the UnixFS message."""
 
 from __future__ import annotations
 
@@ -65,15 +65,15 @@ def test_packed_blocksizes_and_unknown_fields_are_read() -> None:
     "0802" + "120561",
     "0802" + "2202ff",
     "0802" + "4203ffffff",
-    "0a00",  # a type that is no number
+    "0a00",  # a type that is not a number
     "1000",  # data that is a number
-    "0802" + "3a00",  # a mode that is no number
+    "0802" + "3a00",  # a mode that is not a number
     "0802" + "09" + "00" * 8,  # fixed64 for the type
     "0802" + "59" + "00" * 3,
     "0802" + "5b",  # a group
     "0802" + "2000" * 65537,
     "0802" + "4200",  # an mtime without seconds
-    "0802" + "4207" + "0801" + "15ffffffff",  # over a second
+    "0802" + "4207" + "0801" + "15ffffffff",  # nanoseconds of more than a second
     "0802" + "4207" + "0801" + "1500000000",
 ])
 def test_malformed_messages_are_refused(hex: str) -> None:

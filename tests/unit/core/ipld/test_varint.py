@@ -1,4 +1,4 @@
-"""Varints: both dialects, every length, and nothing but Malformed for bad bytes."""
+"""Tests both varint dialects, and that invalid bytes raise only Malformed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Several small blocks in one body: what is packed comes back, and any bytes parse or raise one class of errors."""
+"""Tests that block batches round-trip, and that arbitrary bytes either parse or raise ProtocolError."""
 
 from __future__ import annotations
 

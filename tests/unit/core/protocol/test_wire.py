@@ -1,4 +1,4 @@
-"""The grammar: what is formatted parses to the same, and any bytes parse or raise the one error."""
+"""Tests that protocol lines round-trip, and that arbitrary bytes either parse or raise ProtocolError."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_lines_come_back(line: tuple[wire.Verb, list[Any], int]) -> None:
 
 
 def refusal(parse: Callable[..., Any], *args: Any) -> errors.P2pfsError | None:
-    """The error of ours that parsing raised, if any; any other fails the test."""
+    """Return the P2pfsError that parsing raised, or None. Any other exception fails the test."""
     try:
         parse(*args)
     except errors.P2pfsError as error:

@@ -1,4 +1,5 @@
-"""When the audit does what, on a virtual clock: nothing is forgotten, and nothing takes all the time."""
+"""Tests the audit schedule on a virtual clock: every change is covered, and passes pause in proportion to their cost.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ HOUR_S = 3600.0
 
 
 class Player:
-    """An audit whose work takes a given time, and a clock that jumps to where something is due."""
+    """A simulated audit whose passes take a fixed time, with a clock that jumps to the next due pass."""
 
     def __init__(self, takes_s: float = 1.0) -> None:
         self.now = 0.0
@@ -25,8 +26,8 @@ class Player:
         self.is_unsettled = False
 
     def work(self, during: Callable[[], None] | None = None) -> AuditWork:
-        """Wait for what is due next, and do it; `during` happens in its middle."""
-        while (work := self.agenda.next(self.now)) is None:  # twice, where the sum is rounded down
+        """Wait for the next pass and run it, calling `during` in the middle."""
+        while (work := self.agenda.next(self.now)) is None:  # may loop twice if the sum is rounded down
             self.now += self.agenda.wait_s(self.now)
         self.done.append((self.now, work))
         self.agenda.begin(work, self.now)
@@ -38,7 +39,7 @@ class Player:
         return work
 
     def settle(self, within_s: float) -> None:
-        """Work until all that happened is taken account of."""
+        """Run passes until they cover every change."""
         end = self.now + within_s
         while not self.agenda.is_current:
             self.work()
@@ -168,7 +169,7 @@ def test_pins_that_only_a_walk_finds_are_taken_account_of_by_a_walk_only() -> No
         forget(player)
         for work in (AuditWork.COMPARE, AuditWork.RECENT):
             agenda.pins_came(player.now, are_noted=True)
-            agenda.begin(AuditWork.RECENT, player.now)  # not any more among what is due
+            agenda.begin(AuditWork.RECENT, player.now)  # so that it is no longer due
             agenda.begin(work, player.now)
             agenda.end(work, player.now, False, HOUR_S)
             assert not agenda.is_current

@@ -1,4 +1,4 @@
-"""The pace of background work: never more than it may, never less than it could."""
+"""Tests that the rate limit for background work is never exceeded, and can be fully used."""
 
 import pytest
 from hypothesis import given
@@ -8,7 +8,7 @@ from p2pfs.core.repair.rate_limit import RateLimit
 
 
 def begun(pace: RateLimit, now: float, sizes: list[int]) -> list[tuple[float, int]]:
-    """(when it may begin, size) of one worker that does one after the other."""
+    """Return the (start time, size) of each job of a worker that runs them in sequence."""
     found = []
     for size in sizes:
         now += pace.reserve(now, size)

@@ -1,4 +1,4 @@
-"""Which shard is verified next, and when: on a virtual clock, with restarts and a wall clock that jumps."""
+"""Tests the scrub schedule on a virtual clock, with restarts and wall clock jumps."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DAY_S = 86_400.0
 
 
 class World:
-    """A disk of a few shards, a node that is up or down, and a wall clock; `now` is the true time."""
+    """A simulated node with a few shards and a wall clock. `now` is the true time."""
 
     def __init__(self, seed: int, shard_cost: int, ceiling: int) -> None:
         self.random = random.Random(seed)
@@ -27,7 +27,7 @@ class World:
         self.ceiling = ceiling
         self.now = BORN
         self.wall_error_s = 0.0
-        self.verified = [BORN] * SHARDS  # the truth
+        self.verified = [BORN] * SHARDS  # the true verification times
         self.saved = ((int(BORN),) * SHARDS, int(BORN))
         self.read_bytes = 0
         self.worst_s = 0.0
@@ -44,14 +44,14 @@ class World:
         self.schedule = ScrubSchedule(scrub_schedule.from_unix(*self.saved, self.wall, self.now), PERIOD_S)
 
     def look(self) -> None:
-        """Remember how old the oldest is; what the schedule says of it is no less than the truth."""
+        """Record the true age of the oldest verification, and check that the schedule does not underestimate it."""
         truth = self.now - min(self.verified)
         self.worst_s = max(self.worst_s, truth)
         said = self.schedule.oldest_s(self.now)
         assert said is None or said >= truth - CLOCK_ERROR_S
 
     def run(self, seconds: float) -> None:
-        """Scrub for a while, then stop in the middle of whatever is going on."""
+        """Scrub for `seconds`, then stop, even in the middle of a shard."""
         end = self.now + seconds
         while self.now < end:
             shard, at = self.schedule.next(self.now)
@@ -74,13 +74,13 @@ class World:
         self.look()
 
     def sleep(self, seconds: float) -> None:
-        """The node is down."""
+        """Let time pass while the node is down."""
         self.now += seconds
         self.look()
 
 
 def at_rate(share: float) -> tuple[int, int]:
-    """(cost of a shard, ceiling) so that reading all takes that part of the period at the highest rate."""
+    """Return a shard cost and a maximum rate at which a full scrub takes this fraction of the period."""
     ceiling = 8 * scrub_schedule.MIN_RATE
     return int(share * PERIOD_S * ceiling / SHARDS), ceiling
 
@@ -90,16 +90,16 @@ def test_each_shard_is_verified_within_the_period_for_any_restarts_and_clock_ste
     world = World(seed, *at_rate(share))
     chance = world.random
     for _ in range(60):
-        # Down for less than a tenth of any period; a life is long enough for at least one shard.
+        # The node is down for less than a tenth of any period, and each run is long enough for at least one shard.
         world.run(chance.uniform(0.05, 0.3) * PERIOD_S)
-        if chance.random() < 0.5:  # a step while it runs: seen, since its own clock does not
+        if chance.random() < 0.5:  # the wall clock jumps while it runs; its monotonic clock does not
             world.wall_error_s += chance.choice([-1, 1]) * chance.choice([0.5, 3600, 5 * DAY_S, 400 * DAY_S])
             world.run(chance.uniform(0.05, 0.3) * PERIOD_S)
         is_killed = chance.random() < 0.5
         if not is_killed:
             world.save()
         world.sleep(chance.uniform(0, 0.005) * PERIOD_S)
-        if chance.random() < 0.2:  # the wall clock is put right, or worse, while it is down
+        if chance.random() < 0.2:  # the wall clock is corrected, or made worse, while it is down
             world.wall_error_s = max(world.wall_error_s, chance.choice([0.0, DAY_S]))
         world.start()
     assert world.worst_s <= PERIOD_S

@@ -1,4 +1,4 @@
-"""A membership row: its order and its wire form."""
+"""Tests the precedence and the wire encoding of a membership row."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The membership table by itself: merging, probing, suspicion, refutation, forgetting. Clusters: tests/sim."""
+"""Tests one node's SWIM state: merging, probing, suspicion, refutation and forgetting. Clusters are in tests/sim."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def table(*others: Member, timing: SwimTiming | None = None) -> Membership:
 
 
 def pass_time(membership: Membership, start: float, end: float) -> list[tuple[float, str, str]]:
-    """Tick as a driver does; when which member took which state."""
+    """Tick as the driver does; return the (time, member, new state) of each change."""
     seen = []
     steps = round((end - start) / TICK_S)
     for step in range(1, steps + 1):
@@ -37,7 +37,7 @@ def pass_time(membership: Membership, start: float, end: float) -> list[tuple[fl
 
 
 def fail(membership: Membership, now: float, id: str, silent: int = 0) -> list[str]:
-    """Probe until that member's turn comes, and let it fail; the new states."""
+    """Probe until it is that member's turn, and fail its probe. Return the new states."""
     for _ in range(100):
         target = membership.next_probe(now)
         assert target is not None
@@ -423,7 +423,7 @@ def test_syncs_are_due_on_a_timer_and_at_once_with_who_came_back() -> None:
     assert partner.id == "d"
 
 
-# --- members that this node never met ----------------------------------------------------------------
+# --- unconfirmed members -----------------------------------------------------------------------------
 
 def ghosts(count: int, start: int = 0, state: str = "alive") -> list[Member]:
     return [row(f"ghost{number}", state, capacity=10_000.0) for number in range(start, start + count)]
@@ -532,7 +532,7 @@ def test_the_dead_that_were_never_met_fill_a_half_and_own_nothing() -> None:
 
 @given(st.lists(MEMBERS, max_size=5), st.integers(0, 2**53), st.integers(0, MAX_INCARNATION))
 def test_whatever_is_heard_can_be_told(rows: list[Member], later_s: int, dead_s: int) -> None:
-    """A row that others refuse would keep the whole message from them, and this node out of the cluster."""
+    """One invalid row would make others reject the whole message, and so cut this node off from the cluster."""
     membership = table(row("a"))
     heard = [Member.from_wire(one._replace(dead_s=dead_s).to_wire()) for one in rows]
     for source in ("", "a", *(one.id for one in heard)):

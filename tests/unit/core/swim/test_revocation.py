@@ -1,4 +1,4 @@
-"""The list of revoked ids: what merging does to it, what it does to the membership table, and its file."""
+"""Tests the revocation list: merging, its effect on the membership table, and its file."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def many(count: int, first: int = 0) -> list[str]:
     ]
 
 
-# --- a set that only grows ---------------------------------------------------------------------------
+# --- the grow-only set -------------------------------------------------------------------------------
 
 @given(st.lists(IDS, max_size=5), st.randoms(use_true_random=False))
 def test_in_whatever_order_and_however_often_the_union_comes_out(
@@ -75,7 +75,7 @@ def test_each_is_told_as_often_as_wanted(times: int, count: int) -> None:
     assert revoked.all() == sorted(many(count))
 
 
-# --- the field of a message --------------------------------------------------------------------------
+# --- wire encoding -----------------------------------------------------------------------------------
 
 JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.text(), lambda inner: st.lists(inner), max_leaves=5)
 
@@ -133,7 +133,7 @@ def test_no_row_brings_it_back(rows: list[tuple[str, int]]) -> None:
     membership = table(row(A), row(B))
     membership.revoke(1.0, [A])
     for number, (state, incarnation) in enumerate(rows):
-        # Its own word and others', before and after its row is gone.
+        # Rows come from the member itself and from another, before and after its own row has expired.
         assert membership.merge(2.0 + 9000.0 * number, [row(A, state, incarnation)], (A, B)[number % 2]) == []
         membership.tick(2.0 + 9000.0 * number)
     assert A not in {member.id for member in membership.members()}

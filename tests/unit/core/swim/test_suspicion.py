@@ -1,4 +1,4 @@
-"""Lifeguard's two dampers."""
+"""Tests Lifeguard's dynamic suspicion timeout and local health multiplier."""
 
 from __future__ import annotations
 
