@@ -1,12 +1,12 @@
-"""`make fuzz`: search by coverage for an input that breaks a promise of a parser (docs/TESTING.md).
+"""`make fuzz`: coverage-guided search for inputs that violate a parser's invariants (docs/TESTING.md).
 
     python -m devtools.fuzz [--minutes=60] [--jobs=N] [--folder=.fuzz] [TARGET...]
-    python -m devtools.fuzz --try=FILE TARGET       one input, for example one that was found: what comes of it
-    python -m devtools.fuzz --keep [TARGET...]      add found inputs that cover more to tests/corpus
-    python -m devtools.fuzz --list                  the targets
+    python -m devtools.fuzz --try=FILE TARGET       run one input, such as a crash that was found
+    python -m devtools.fuzz --keep [TARGET...]      add found inputs that increase coverage to tests/corpus
+    python -m devtools.fuzz --list                  list the targets
 
-Without a TARGET it is all of them in turn. Inputs that were found are kept in the folder and used again. The exit code
-is 1 when something broke; the input is kept, and its target is not searched any further.
+Without a TARGET, all are fuzzed in turn. Found inputs are kept in the folder and reused. The exit code is 1 if a target
+failed; the input is saved, and that target is not fuzzed any further.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ from devtools.fuzz.targets import TARGETS
 
 ROOT = Path(__file__).resolve().parents[2]
 SLICE_S = (8, 60)
-"""So long one target is searched before it is the next one's turn, at least and at most."""
+"""The minimum and maximum time for which one target is fuzzed before the next one."""
 INTERRUPTED = (72, 130)
-"""Exit codes after SIGINT: of libFuzzer, of atheris."""
+"""The exit codes of libFuzzer and atheris after SIGINT."""
 START_S = 120
-"""What a process may take beyond its time."""
+"""How long a process may overrun its time slice."""
 
 
 class Slice(NamedTuple):
-    """What came of one target's turn."""
+    """The result of fuzzing one target for one time slice."""
 
     target: str
     inputs: int
@@ -45,12 +45,12 @@ class Slice(NamedTuple):
     coverage: str
     corpus: str
     broke: list[Path]
-    """Inputs that break a promise."""
+    """The inputs that violate an invariant."""
     output: str
 
 
 def run_slice(target: str, seconds: int, folder: Path) -> Slice:
-    """Search one target in a process of its own."""
+    """Fuzz one target in a subprocess."""
     begin = time.monotonic()
     command = [sys.executable, "-m", "devtools.fuzz.guided", target, str(seconds), str(folder)]
     done = subprocess.run(
@@ -66,7 +66,7 @@ def run_slice(target: str, seconds: int, folder: Path) -> Slice:
 
 
 class Campaign:
-    """Turns of the targets until the time is over, and what came of them so far."""
+    """Fuzzes the targets round-robin until the time is up, and collects the results."""
 
     def __init__(self, names: list[str], seconds: float, jobs: int, folder: Path) -> None:
         self.end = time.monotonic() + seconds
@@ -78,12 +78,12 @@ class Campaign:
         self._waiting = sorted(names, key=lambda name: self.counts.get(name, 0))
 
     def _read(self) -> dict[str, int]:
-        """Inputs of each target so far, those of earlier runs among them."""
+        """Load the number of inputs that earlier runs tried for each target."""
         path = self._folder / "counts.json"
         return {name: int(count) for name, count in json.loads(path.read_text()).items()} if path.exists() else {}
 
     def run(self) -> None:
-        """Until the time is over, or every target is broken."""
+        """Run until the time is up or every target has failed."""
         self._folder.mkdir(parents=True, exist_ok=True)
         with ThreadPoolExecutor(self._jobs) as pool:
             workers = [pool.submit(self._work) for _ in range(self._jobs)]
@@ -91,7 +91,7 @@ class Campaign:
                 for worker in workers:
                     worker.result()
             finally:
-                self.end = 0.0  # Ctrl-C, or a worker that failed: the others end with their slice
+                self.end = 0.0  # after Ctrl-C or a worker's failure, the others stop at the end of their slice
 
     def _work(self) -> None:
         while True:
@@ -120,25 +120,25 @@ class Campaign:
 
 
 def tail(output: str) -> str:
-    """The traceback in what a process said."""
+    """Return the traceback in a process's output."""
     found = re.search(r"(?s)Traceback .*?(?=\n\n|\n==|\Z)|==\d+== ?ERROR.*?(?=\n\n)", output)
     return found[0].strip() if found else output[-1500:]
 
 
 def again(target: str, path: Path) -> str:
-    """The command that tries an input."""
+    """Return the command that reproduces an input."""
     return f"{sys.executable} -m devtools.fuzz --try={path} {target}"
 
 
 def try_file(target: str, path: Path) -> None:
-    """Say what comes of one input; a broken promise is raised."""
+    """Run one input and print the result. Raises if it violates an invariant."""
     with limits():
         peak = try_measured(TARGETS[target], path.read_bytes())
     print(f"{target}: {path} is parsed or refused as it should be; {peak:,} bytes of memory at most")
 
 
 def keep(names: list[str], folder: Path) -> None:
-    """Add to the corpus in tests/ what covers more."""
+    """Add the inputs that increase coverage to the corpus in tests/."""
     for name in names:
         before = len(list(TARGETS[name].corpus.iterdir()))
         subprocess.run(
@@ -149,7 +149,7 @@ def keep(names: list[str], folder: Path) -> None:
 
 
 def main() -> int:
-    """See above."""
+    """Run the command line and return the exit code."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60)
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)

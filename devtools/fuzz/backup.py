@@ -1,4 +1,4 @@
-"""Backups of buckets: the lines of a ledger dump, a whole dump, and the rows that a client loads."""
+"""Fuzz targets for bucket backups: the lines of a ledger dump, a whole dump, and the rows that a client loads."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class MemoryTable:
         return [self.rows[it] for it in sorted(found)[:limit]]
 
     def apply(self, change: Change) -> None:
-        """A change that was planned on these rows."""
+        """Apply a transaction that was planned against the current rows."""
         assert all(seq == (self.rows[place].seq if place in self.rows else 0) for place, seq in change.seen)
         self._seq += 1
         for place, value in change.rows:
@@ -54,20 +54,20 @@ def parse_line(data: bytes) -> Row | DumpCheckpoint:
 
 
 def check_line(found: Row | DumpCheckpoint) -> None:
-    """It can be written and read again."""
+    """Check that the line round-trips."""
     write = ledger_dump.checkpoint_line if isinstance(found, DumpCheckpoint) else ledger_dump.row_line
     line = write(found)  # type: ignore[arg-type]
     assert write(ledger_dump.parse_line(line)) == line  # type: ignore[arg-type]
 
 
 def parse_dump(data: bytes) -> list[Row]:
-    """All rows that an import would take."""
+    """Return all rows that an import would accept."""
     with temporary_database() as db:
         return list(Dump(db, io.BytesIO(data)).rows())
 
 
 def parse_load(data: bytes) -> list[Row]:
-    """The rows of a LOAD that are all valid."""
+    """Parse the body of a LOAD and validate every row."""
     rows = backup.parse_load(data)[0]
     for row in rows:
         restore.describe(row)
@@ -76,7 +76,7 @@ def parse_load(data: bytes) -> list[Row]:
 
 
 def check_load(rows: list[Row]) -> None:
-    """Valid rows can be merged in any order, and leave valid rows."""
+    """Check that valid rows can be merged in any order and leave valid rows."""
     table = MemoryTable()
     for row in rows:
         table.apply(Change.from_wire(restore.plan_write(table, row, restore.MergePolicy(True, True)).change.to_wire()))

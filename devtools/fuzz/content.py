@@ -1,4 +1,4 @@
-"""Targets: content from strangers. CIDs, blocks, DAGs, CARs."""
+"""Fuzz targets for untrusted content: CIDs, blocks, DAGs and CARs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from p2pfs.core.ipld.profile import CHUNKERS, Profile, profile
 from p2pfs.core.ipld.unixfs import UnixFs
 
 _MOST = 1000
-"""Steps of a walk that are looked at: hostile DAGs have any number of them."""
+"""The number of steps of a walk that are checked. A malicious DAG can have any number."""
 _DIGITS = {
     "z": "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz", "k": "0123456789abcdefghijklmnopqrstuvwxyz",
 }
@@ -27,7 +27,7 @@ _DIGITS = {
 # --- names ---------------------------------------------------------------------------------------------
 
 def parse_varints(data: bytes) -> tuple[bytes, tuple[int, int], tuple[int, int]]:
-    """The number at the front in both dialects, with its end; the multiformats one may be refused alone."""
+    """Decode the leading varint in both dialects, with its end offset. The multiformats one may fail on its own."""
     protobuf = varint.decode_protobuf(data, 0)
     try:
         return data, varint.decode(data, 0), protobuf
@@ -36,7 +36,7 @@ def parse_varints(data: bytes) -> tuple[bytes, tuple[int, int], tuple[int, int]]
 
 
 def check_varints(found: tuple[bytes, tuple[int, int], tuple[int, int]]) -> None:
-    """Both dialects agree, and the stricter one takes nothing but the shortest form."""
+    """Check that both dialects agree, and that the stricter one accepts only the shortest form."""
     data, (value, end), (wide, wide_end) = found
     assert varint.decode_protobuf(varint.encode(wide), 0)[0] == wide < 1 << 64
     assert wide_end <= varint.MAX_PROTOBUF_BYTES
@@ -53,13 +53,13 @@ class Spelled(NamedTuple):
 
 
 def parse_cid_text(data: bytes) -> Spelled:
-    """A CID as a user, a request or a record gives it."""
+    """Parse a CID in text form."""
     text = data.decode("utf-8", "surrogateescape")
     return Spelled(CID.parse(text), text)
 
 
 def check_cid_text(found: Spelled) -> None:
-    """No CID has two spellings in one base, and all bases mean the same."""
+    """Check that a CID has only one spelling per base, and that all bases decode to the same CID."""
     cid, text = found
     data = cid.encode()
     if cid.version == 0:
@@ -84,7 +84,7 @@ def _spell(data: bytes, digits: str) -> str:
 
 
 def check_cid(cid: CID) -> None:
-    """Written it is read as the same, from text, too."""
+    """Check that the binary and the text form round-trip."""
     assert CID.decode(cid.encode()) == cid == CID.parse(str(cid))
     assert 0 <= cid.shard < 4096 if len(cid.multihash) > 3 else cid.is_identity
 
@@ -92,13 +92,13 @@ def check_cid(cid: CID) -> None:
 # --- blocks --------------------------------------------------------------------------------------------
 
 def check_node(node: tuple[list[PBLink], bytes | None]) -> None:
-    """Written as we write it, it is read as the same."""
+    """Check that the node round-trips through our encoder."""
     links, data = node
     assert dagpb.decode(dagpb.encode(links, data or b"")) == (links, data or b"")
 
 
 def check_unixfs(node: UnixFs) -> None:
-    """What we would write for the same content is read as the same."""
+    """Check that our encoding of the same content decodes to the same values."""
     if node.type == unixfs.TYPE_SYMLINK:
         assert unixfs.decode(unixfs.encode_symlink(node.data)).data == node.data
     if node.type == unixfs.TYPE_FILE and sum(node.blocksizes) < 1 << 64:
@@ -115,14 +115,14 @@ class Shard(NamedTuple):
 
 
 def parse_shard(block: bytes) -> Shard:
-    """A block as one shard of a directory."""
+    """Parse a block as one shard of a directory."""
     links, data = dagpb.decode(block)
     shape = hamt.shape_of(unixfs.decode(data or b""))
     return Shard(shape, list(hamt.split_links(links, shape)))
 
 
 def check_shard(shard: Shard) -> None:
-    """No more entries than buckets; the hash of each name leads to one of them at every depth."""
+    """Check that entries do not outnumber buckets, and that each name hashes to a bucket at every depth."""
     shape = shard.shape
     assert len(shard.entries) <= 1 << shape.bits and shape.bits * shape.max_depth <= hamt.HASH_BITS
     for name, _ in shard.entries:
@@ -134,9 +134,9 @@ def check_shard(shard: Shard) -> None:
 # --- DAGs ----------------------------------------------------------------------------------------------
 
 class Forest:
-    """Blocks that a stranger made, each found under every CID whose digest ends alike: cycles, too, are possible.
+    """Untrusted blocks, looked up by the last byte of a CID's digest, which makes cycles possible.
 
-    An input is a number for the path, then for each block its length in two bytes and the block.
+    An input is one byte that selects the path, followed by each block with a two-byte length prefix.
     """
 
     def __init__(self, data: bytes) -> None:
@@ -149,16 +149,16 @@ class Forest:
         self.path = [[], [b"a"], [b"a", b"b"], [b""]][data[0] % 4] if data else []
 
     def load(self, cid: CID) -> bytes:
-        """A block. Raises NotFound."""
+        """Return a block. Raises NotFound."""
         if not self.blocks:
             raise errors.NotFound("no blocks")
         return self.blocks[cid.multihash[-1] % len(self.blocks)]
 
 
 def parse_forest(data: bytes) -> Forest:
-    """Everything that a reader does with a root: its kind, size, target, bytes, entries, paths and blocks.
+    """Run every read operation on a root: kind, size, symlink target, bytes, entries, paths and blocks.
 
-    Whatever the one refuses, the next may still take; all are tried.
+    All are tried, because one may accept what another rejects.
     """
     forest = Forest(data)
     root = CID(DAG_PB, multihash(SHA2_256, data[:1]))
@@ -182,7 +182,7 @@ def parse_forest(data: bytes) -> Forest:
 
 
 def _check_spans(forest: Forest, root: CID) -> None:
-    """The parts of a range follow each other without a gap, and each is as long as it says."""
+    """Check that the spans of a range are contiguous and have their declared lengths."""
     start, stop = len(forest.blocks), len(forest.blocks) + 100_000
     at = start
     for span in islice(dag.spans(forest.load, root, start, stop), _MOST):
@@ -194,7 +194,7 @@ def _check_spans(forest: Forest, root: CID) -> None:
 
 
 def _check_walk(visits: Iterable[dag.Visit]) -> None:
-    """No block comes twice in one role."""
+    """Check that no block is visited twice in the same role."""
     seen = set()
     for visit in islice(visits, _MOST):
         key = (visit.cid.multihash, visit.is_branch)
@@ -214,7 +214,7 @@ def parse_car(data: bytes) -> Car:
 
 
 def check_car(car: Car) -> None:
-    """Written anew it is read as the same."""
+    """Check that the CAR round-trips."""
     roots, blocks = car
     assert parse_car(header(roots) + b"".join(frame(cid, data) + data for cid, data in blocks)) == car
 
@@ -223,14 +223,14 @@ Cut = tuple[Profile, bytes, list[int]]
 
 
 def cut(data: bytes) -> Cut:
-    """The leaves of a file: its first byte says which chunker, the rest, repeated, is the content."""
+    """Split a file into leaves. The first byte selects the chunker, and the rest is repeated as the content."""
     chosen = profile(list(CHUNKERS)[(data[0] if data else 0) % len(CHUNKERS)], "sha2-256")
     content = data[1:] * (1024 * 1024 // max(1, len(data) - 1))
     return chosen, content, Cutter(chosen).cuts(content, is_end=True)
 
 
 def check_cut(found: Cut) -> None:
-    """The leaves are all of the content, and as long as the profile says; the first ones are certain before the end."""
+    """Check that the leaves cover the content, respect the profile's sizes, and are the same when cut before EOF."""
     chosen, content, lengths = found
     assert sum(lengths) == len(content)
     assert all(chosen.min_leaf_bytes <= length <= chosen.max_leaf_bytes for length in lengths[:-1])

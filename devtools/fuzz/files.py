@@ -1,4 +1,4 @@
-"""Targets: files that people, other programs, or a disk that rots can have written; certificates."""
+"""Fuzz targets for certificates, and for files that users, other programs or a failing disk may have altered."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _folder = tempfile.TemporaryDirectory(prefix="p2pfs-fuzz-")
 
 
 def _file(name: str, data: bytes) -> Path:
-    """The same file each time, in memory: a try costs no disk."""
+    """Write the data to a reusable in-memory file, so that a run needs no disk I/O."""
     path = Path(_folder.name) / name
     if not path.is_symlink():
         path.symlink_to(f"/proc/self/fd/{os.memfd_create(name)}")
@@ -35,7 +35,7 @@ def _file(name: str, data: bytes) -> Path:
 
 
 class Journal(NamedTuple):
-    """What a catalog's text holds."""
+    """The parsed content of a catalog's text file."""
 
     pins: list[Pin]
     meta: dict[str, Any]
@@ -50,30 +50,30 @@ def parse_journal(data: bytes) -> Journal:
 
 
 def check_journal(journal: Journal) -> None:
-    """What it says can be kept in a database."""
+    """Check that the content can be stored in a database."""
     check_pins(journal.pins)
     for text in (*journal.meta, *journal.meta.values()):
         assert isinstance(text, str) and text.encode("utf-8") is not None
 
 
 def parse_roster(data: bytes) -> list[Member]:
-    """`members.jsonl`: a line that cannot be read is left out."""
+    """Parse `members.jsonl`. Unreadable lines are skipped."""
     logging.getLogger(members_file.__name__).setLevel(logging.ERROR)
     return members_file.load_members(_file(members_file.FILE, data).parent)
 
 
 def check_roster(rows: list[Member]) -> None:
-    """Written and read again they are the same."""
+    """Check that the rows round-trip."""
     assert [Member.from_wire(row.to_wire()) for row in rows] == rows
 
 
 def parse_config(data: bytes) -> Config:
-    """A configuration file, without the files that it names."""
+    """Parse a configuration file, without reading the files that it names."""
     return loading.checked(loading.parse_text(ini.decode(data, "file", "a"), "a"), {})
 
 
 def check_config(config: Config) -> None:
-    """Every value is shown as a text that means the same; a secret is not shown."""
+    """Check that every value round-trips through its display form, and that the secret is never shown."""
     for row in ROWS.values():
         shown = row.kind.show(config.value(row))
         if row.name != "cluster.secret":
@@ -91,40 +91,40 @@ def parse_key(pem: bytes) -> certificates.Key:
 
 
 def parse_revoked(data: bytes) -> list[str]:
-    """The list of revoked ids: a line that cannot be read is left out."""
+    """Parse the list of revoked ids. Unreadable lines are skipped."""
     logging.getLogger(revoked_file.__name__).setLevel(logging.CRITICAL)
     return revoked_file.load_revoked(_file(revoked_file.FILE, data).parent)
 
 
 def check_revoked(ids: list[str]) -> None:
-    """What a disk gives can be told to others."""
+    """Check that ids loaded from disk can be sent to peers."""
     told = ids[: revocation.MAX_IDS]
     assert revocation.from_wire(revocation.to_wire(told)) == told
 
 
 def parse_invitation(text: bytes) -> InvitationToken:
-    """The word that `p2pfs-cli invite` prints."""
+    """Parse the token that `p2pfs-cli invite` prints."""
     return invitation.parse_token(text.decode("latin-1"))
 
 
 def check_invitation(token: InvitationToken) -> None:
-    """It is written in one way, and does not show its secret."""
+    """Check that the token round-trips and that its repr hides the secret."""
     assert invitation.parse_token(invitation.format_token(token)) == token
     assert token.secret.hex() not in repr(token)
 
 
 def parse_access_token(text: bytes) -> tokens.Token:
-    """What somebody shows at an HTTP door, as if it were made with a key of zeros."""
+    """Verify an HTTP access token against an all-zero key."""
     return tokens.check([bytes(32)], text.decode("latin-1"), now=0.0)
 
 
 def check_access_token(token: tokens.Token) -> None:
-    """Only what was made passes."""
+    """Check that only a genuine token is accepted."""
     assert tokens.make(bytes(32), token.role, token.expires, tokens.id_bytes(token.id))[1] == token
 
 
 def parse_csr(pem: bytes) -> certificates.PublicKey:
-    """A client's request for a certificate."""
+    """Parse a client's certificate signing request."""
     try:
         return certificates.requested_key(pem)
     except ValueError as error:

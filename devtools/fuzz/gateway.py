@@ -1,4 +1,4 @@
-"""Targets: what HTTP clients ask of the gateway."""
+"""Fuzz targets for HTTP requests to the gateway."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.ranges import EntityBytes, Stretch
 
 SIZE = 1000
-"""Of the file that ranges are asked of."""
+"""The size of the file that ranges refer to."""
 
 
 class Requests(NamedTuple):
-    """What came over a connection, and how it was read."""
+    """The bytes received on a connection, and the requests parsed from them."""
 
     data: bytes
     read: list[tuple[Head, bytes]]
@@ -41,7 +41,7 @@ class _Socket:
 
 
 def parse_requests(data: bytes) -> Requests:
-    """One after the other, until a last one or something wrong. Raises ProtocolError when the first one is wrong."""
+    """Parse requests until EOF or an error. Raises ProtocolError if the first one is malformed."""
     return Requests(data, _requests(data, len(data)))
 
 
@@ -59,18 +59,18 @@ def _requests(data: bytes, piece_bytes: int) -> list[tuple[Head, bytes]]:
 
 
 def check_requests(found: Requests) -> None:
-    """It does not matter in which pieces they come."""
+    """Check that the result does not depend on how the bytes are split into reads."""
     if len(found.data) <= 4096:
         assert _requests(found.data, 7) == found.read
 
 
 def parse_path(data: bytes) -> ContentPath:
-    """The part of a path after /ipfs/, with its escapes taken off as `Visit.words` does."""
+    """Parse the part of a path after /ipfs/, already percent-decoded as by `RequestContext.words`."""
     return content_path.parse(data.decode("utf-8", "surrogateescape").split("/"))
 
 
 def check_path(found: ContentPath) -> None:
-    """No name leads elsewhere, and what the address is written as is read as the same."""
+    """Check that no segment escapes its directory, and that the path and URI are escaped to ASCII."""
     assert not {"", ".", ".."}.intersection(found.names)
     assert not any("/" in name for name in found.names)
     assert found.uri.isascii() and found.path.isascii() and " " not in found.uri
@@ -82,7 +82,7 @@ def parse_range(data: bytes) -> list[Stretch] | None:
 
 
 def check_range(found: list[Stretch] | None) -> None:
-    """All of it is in the file."""
+    """Check that every range lies within the file."""
     assert found is None or (found and all(0 <= start < stop <= SIZE for start, stop in found))
 
 
@@ -92,18 +92,18 @@ def parse_entity_bytes(data: bytes) -> EntityBytes:
 
 
 def check_entity_bytes(found: EntityBytes) -> None:
-    """What is meant is in the file, or nothing."""
+    """Check that the range is empty or lies within the file."""
     start, stop = found.of(SIZE)
     assert start == stop or 0 <= start < stop <= SIZE
 
 
 def parse_accept(data: bytes) -> formats.RequestedFormat:
-    """The header `Accept`, beside a format that is known."""
+    """Parse an `Accept` header."""
     return formats.choose({}, data.decode("latin-1"))
 
 
 def check_name(data: bytes) -> None:
-    """Any name can stand in a header and on a page, on one line."""
+    """Check that any name can be put in a header and on a page, on one line."""
     name = data.decode("utf-8", "surrogateescape")
     header = file_names.disposition("inline", file_names.wished(name))
     assert header.isascii() and header.isprintable() and header.count('"') == 2

@@ -1,10 +1,10 @@
-"""One target in a process of its own, for some seconds, guided by coverage: atheris (libFuzzer for Python).
+"""Fuzzes one target for some seconds in its own process, guided by coverage with atheris (libFuzzer for Python).
 
-    python -m devtools.fuzz.guided TARGET SECONDS FOLDER
+Usage: python -m devtools.fuzz.guided TARGET SECONDS FOLDER
 
-Found inputs go to FOLDER/found, one that breaks a promise to FOLDER/crash-…, and the exit code is not 0 then. With
-SECONDS `merge`, what covers more among the found ones is added to the corpus in tests/. Without atheris the inputs are
-seeded mutations of the corpus.
+New inputs go to FOLDER/found. One that violates an invariant goes to FOLDER/crash-…, and the exit code is nonzero. If
+SECONDS is `merge`, the found inputs that increase coverage are added to the corpus in tests/. Without atheris, the
+inputs are random mutations of the corpus.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ from devtools.fuzz.harness import Target, limit_memory, limits, try_input, try_m
 from devtools.fuzz.mutate import mutations
 
 HAS_ATHERIS = importlib.util.find_spec("atheris") is not None
-"""There is no wheel of it for some Pythons and machines."""
+"""There is no atheris wheel for some Python versions and platforms."""
 STANDARD = ["urllib.parse"]
-"""A parser of the standard library, written in Python: covered like ours."""
+"""Pure-Python parsers of the standard library, which are instrumented like our own."""
 MEASURED_EACH = 1000
-"""Memory is looked at for one input of so many: that is slow."""
+"""Memory is measured for only one input in this many, because measuring is slow."""
 HANG_S = 60
-"""Where CPU time is spent in C, without a look at signals, libFuzzer ends the process."""
+"""After this long libFuzzer kills the process. It catches C code that spins without checking for signals."""
 
 
 def search(target: Target, seconds: int, folder: Path, flags: list[str]) -> None:
-    """libFuzzer's loop; it does not return. `flags`: its own words to a part of itself, which a merge starts."""
+    """Run libFuzzer's loop, which never returns. `flags` are what libFuzzer passes to its subprocess in a merge."""
     import atheris
 
     atheris.Setup(["fuzz", *flags] if flags else _command(target, seconds, folder), _one(target))
@@ -52,7 +52,7 @@ def _command(target: Target, seconds: int, folder: Path) -> list[str]:
     words.write_text("".join(f'"{_quoted(word)}"\n' for word in target.words))
     options = [f"-max_len={target.max_bytes}", f"-artifact_prefix={folder}/", f"-timeout={HANG_S}", "-rss_limit_mb=0"]
     options += [f"-dict={words}"] if target.words else []
-    # The first folder is the one that is added to: by a merge with few files, so that each line and branch is covered.
+    # New inputs go to the first directory. A merge picks few files that together cover every line and branch.
     if seconds:
         options += [f"-max_total_time={seconds}", "-print_final_stats=1", str(found), str(target.corpus)]
     else:
@@ -78,7 +78,7 @@ def _one(target: Target) -> Any:
 
 
 def mutate(target: Target, seconds: int, folder: Path) -> None:
-    """The same without a guide. Exits with 1 at the first input that breaks a promise."""
+    """Fuzz without coverage guidance. Exits with 1 at the first input that violates an invariant."""
     end, count, one = time.monotonic() + seconds, 0, _one(target)
     with limits():
         for data in mutations(target, target.seeds(), random.Random()):
@@ -89,7 +89,7 @@ def mutate(target: Target, seconds: int, folder: Path) -> None:
                 path = folder / f"crash-{hashlib.sha1(data).hexdigest()}"
                 path.write_bytes(data)
                 traceback.print_exc()
-                print(f"\nTest unit written to {path}", file=sys.stderr)  # as libFuzzer says it
+                print(f"\nTest unit written to {path}", file=sys.stderr)  # the same wording as libFuzzer
                 raise SystemExit(1) from None
             count += 1
             if not count % 256 and time.monotonic() > end:
@@ -98,7 +98,7 @@ def mutate(target: Target, seconds: int, folder: Path) -> None:
 
 
 def main() -> None:
-    """See above."""
+    """Run the command line."""
     name, time_s, folder, *flags = sys.argv[1:]
     logging.disable()
     with instrumented():
@@ -112,7 +112,7 @@ def main() -> None:
 
 
 def instrumented() -> AbstractContextManager[object]:
-    """What is imported within is covered."""
+    """Return a context in which imported modules are instrumented for coverage."""
     if not HAS_ATHERIS:
         return contextlib.nullcontext()
     import atheris

@@ -1,4 +1,4 @@
-"""What a target is, and one try of it: the promises that every parser of foreign bytes has to keep."""
+"""Defines a fuzz target and runs one input, enforcing the invariants of every parser of untrusted bytes."""
 
 from __future__ import annotations
 
@@ -15,60 +15,61 @@ from typing import Any, NamedTuple
 from p2pfs.errors import P2pfsError
 
 CORPUS = Path(__file__).resolve().parents[2] / "tests" / "corpus"
-"""A folder for each target, a file for each input."""
+"""The corpus has one directory per target and one file per input."""
 TIME_S, TIME_S_PER_BYTE = 6.0, 30e-6
-"""CPU time of one try: far above what any takes, far below what a quadratic one takes for a long input."""
+"""The CPU time limit per input: far above normal, and far below what a quadratic parser needs for a long input."""
 MEMORY_BYTES, MEMORY_PER_BYTE = 5 * 1024 * 1024, 80
-"""Memory of one try at its peak. A body that is announced has its buffer, of 2 MiB at most, before it comes; lists of
-small numbers and JSON cost some 60 bytes for a byte in CPython."""
+"""The peak memory limit per input. An announced body gets its buffer, up to 2 MiB, before it arrives. Lists of small
+numbers and JSON cost about 60 bytes per input byte in CPython.
+"""
 HEADROOM_BYTES = 512 * 1024 * 1024
-"""What a process that fuzzes may grow by, all in all: beyond it the kernel gives no more, and MemoryError is found."""
+"""How much a fuzzing process may grow in total. Beyond that, allocations fail and MemoryError is reported."""
 
 
 class Target(NamedTuple):
-    """One parser of foreign bytes."""
+    """One parser of untrusted bytes."""
 
     name: str
-    """Its folder in the corpus is called so."""
+    """Also the name of its corpus directory."""
     parse: Callable[[bytes], Any]
-    """Gives a value, or raises one of `allowed`."""
+    """Returns a value, or raises one of `allowed`."""
     allowed: tuple[type[P2pfsError], ...]
     check: Callable[[Any], object] = lambda value: None
-    """What holds for a value, such as that it can be written and read again; raises AssertionError if not."""
+    """Checks invariants of a value, such as that it round-trips. Raises AssertionError."""
     words: tuple[str, ...] = ()
-    """A dictionary: what inputs are made of, as Latin-1."""
+    """The fuzzer's dictionary of tokens, in Latin-1."""
     max_bytes: int = 4096
-    """Longest input that is searched."""
+    """The longest input that the fuzzer generates."""
     limit_bytes: int = 1024 * 1024
-    """Longest input that can reach the parser: `make test` tries some that are longer than what is searched."""
+    """The longest input that can reach the parser. `make test` tries some that are longer than `max_bytes`."""
 
     @property
     def corpus(self) -> Path:
-        """Its inputs in the repository."""
+        """The target's corpus directory."""
         return CORPUS / self.name
 
     def seeds(self) -> list[bytes]:
-        """What is in them, in the order of their names."""
+        """Return the corpus inputs, ordered by file name."""
         return [path.read_bytes() for path in sorted(self.corpus.iterdir())]
 
 
 class _Try:
-    """The one that is under way."""
+    """The state of the input that is running."""
 
     until = float("inf")
-    """CPU time of the process."""
+    """The deadline, in CPU time of the process."""
 
 
 class TooSlow(BaseException):
-    """A try took more CPU time than its input's length allows."""
+    """An input took more CPU time than its length allows."""
 
 
 class TooMuch(BaseException):
-    """A try took more memory than its input's length allows."""
+    """An input took more memory than its length allows."""
 
 
 def try_input(target: Target, data: bytes) -> bool:
-    """Was it parsed? False: refused with the allowed error. Raises whatever else happens, TooSlow within `limits`."""
+    """Return True if parsed, False after an allowed error. Other errors propagate, and TooSlow within `limits`."""
     _Try.until = time.process_time() + TIME_S + len(data) * TIME_S_PER_BYTE
     try:
         value = target.parse(data)
@@ -79,7 +80,7 @@ def try_input(target: Target, data: bytes) -> bool:
 
 
 def try_measured(target: Target, data: bytes) -> int:
-    """The bytes of memory that one try took at its peak, beyond what was taken before. Raises TooMuch, too."""
+    """Run one input and return the additional memory that it used at its peak. Also raises TooMuch."""
     tracemalloc.start()
     try:
         before = tracemalloc.get_traced_memory()[0]
@@ -94,7 +95,7 @@ def try_measured(target: Target, data: bytes) -> int:
 
 @contextmanager
 def limits(seconds: float = 0.25) -> Iterator[None]:
-    """Within, a try that takes too long is interrupted; looked at after each so many CPU seconds. Main thread only."""
+    """Interrupt inputs that run too long, checking every `seconds` of CPU time. Main thread only."""
     def look(number: int, frame: FrameType | None) -> None:
         if time.process_time() > _Try.until:
             _Try.until = float("inf")
@@ -111,7 +112,7 @@ def limits(seconds: float = 0.25) -> Iterator[None]:
 
 
 def limit_memory() -> None:
-    """From now on this process may grow by HEADROOM_BYTES only."""
+    """Limit further growth of this process to HEADROOM_BYTES."""
     fields = Path("/proc/self/status").read_text(encoding="ascii").split()
     used_bytes = int(fields[fields.index("VmData:") + 1]) * 1024
     resource.setrlimit(resource.RLIMIT_DATA, (used_bytes + HEADROOM_BYTES, resource.RLIM_INFINITY))

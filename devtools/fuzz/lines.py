@@ -1,4 +1,4 @@
-"""Targets: what a connection carries, line by line, and as a server and a caller see the whole of it."""
+"""Fuzz targets for the wire protocol: single lines, and whole connections from the server's and the client's side."""
 
 from __future__ import annotations
 
@@ -26,20 +26,20 @@ PARTIES = (
     Party("d" * 32, "client", "fuzz", rights.ROLES["read"]),
 )
 _MAX_SENT, _MAX_LINES = 32 * 1024, 100
-"""Fits into a socket's buffer, and so do as many answers: nobody has to read meanwhile."""
+"""The input and its responses fit in the socket buffers, so no concurrent reader is needed."""
 _BUFFER_BYTES = 1 << 20
-"""A socket waits when a quarter of it is taken, and the shortest answer takes 768 of them."""
+"""A socket blocks when a quarter of its buffer is used, and the shortest response takes up 768 bytes."""
 _BLOCK = CID(RAW, multihash(SHA2_256, b""))
 _LIMITS = Limits()._replace(linger_s=0.0)
 
 
 def check_line(line: Line) -> None:
-    """A line that is written from what was read means the same."""
+    """Check that the line round-trips."""
     table = wire.RECORDS if line.verb.name in wire.RECORDS else wire.VERBS
     try:
         text = wire.format_line(line.verb, *line.args, length=line.length)
     except errors.UsageError:
-        return  # percent-encoded anew it is too long
+        return  # too long once it is percent-encoded again
     parse = wire.parse_record if table is wire.RECORDS else wire.parse_request
     assert parse(text) == line
     assert len(text) <= wire.MAX_LINE and text.count(b"\n") == 1
@@ -56,7 +56,7 @@ def parse_reply(line: bytes) -> wire.Reply | errors.P2pfsError:
 
 
 def check_reply(reply: wire.Reply | errors.P2pfsError) -> None:
-    """It can be written and read again; an error's text is cut where a line ends."""
+    """Check that the reply round-trips. An error's text is truncated to the maximum line length."""
     if isinstance(reply, wire.Reply):
         again = wire.format_ok(reply.length) if reply.is_last else wire.format_part(reply.length)
         assert wire.parse_reply(again) == reply
@@ -69,14 +69,14 @@ def check_reply(reply: wire.Reply | errors.P2pfsError) -> None:
 
 
 class Talk(NamedTuple):
-    """What was said on one connection."""
+    """The bytes sent and received on one connection."""
 
     sent: bytes
     heard: bytes
 
 
 class _NoWait:
-    """In the place of a semaphore: one connection is served here, at once."""
+    """A no-op semaphore, since only one connection is served, synchronously."""
 
     def acquire(self) -> object:
         return True
@@ -86,7 +86,7 @@ class _NoWait:
 
 
 def _answer(session: Session, line: Line) -> None:
-    """Any verb: reads what it is sent, up to the outermost END, and says how much that was."""
+    """Handle any verb: read the request up to its outermost END, and reply with its size."""
     size = len(session.body())
     depth = 1 if line.verb.streams_in else 0
     while depth:
@@ -103,7 +103,7 @@ def _spawn(name: str, fn: object, *args: object) -> object:
 
 
 def serve(data: bytes) -> Talk:
-    """A server's words to one of these parties (by the first byte) that sends the rest."""
+    """Serve one connection. The first byte selects the peer, which sends the remaining bytes."""
     party = PARTIES[data[0] % len(PARTIES)] if data else PARTIES[0]
     sent = b"".join(data[1:_MAX_SENT].splitlines(keepends=True)[:_MAX_LINES])
     server = Server(_spawn, lambda count: _NoWait(), _LIMITS)
@@ -122,7 +122,7 @@ def serve(data: bytes) -> Talk:
 
 
 def check_talk(talk: Talk) -> None:
-    """Every answer is of the grammar, none says INTERNAL, and after one that is fatal comes nothing."""
+    """Check that every response is well-formed, none is INTERNAL, and nothing follows a fatal error."""
     heard, is_over = talk.heard, False
     while heard:
         assert not is_over
@@ -137,7 +137,7 @@ def check_talk(talk: Talk) -> None:
 
 
 def ask(data: bytes) -> bytes:
-    """What a caller makes of an answer: whole, in a buffer, in parts, or of a refusal (by the first byte)."""
+    """Read a response as a client. The first byte selects how: whole, into a buffer, streamed, or as a final error."""
     kind, answer = data[0] % 4 if data else 0, data[1:_MAX_SENT]
     ours, theirs = socket.socketpair()
     with theirs:

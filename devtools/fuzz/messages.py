@@ -1,4 +1,4 @@
-"""Targets: the bodies of requests and answers."""
+"""Fuzz targets for the bodies of requests and responses."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ SHAPES: list[Any] = [
     shape for module in (answers, reports) for name, shape in sorted(vars(module).items())
     if isinstance(shape, type) and hasattr(shape, "_fields") and shape is not CID
 ]
-"""What a node can answer to a client."""
+"""The types that a node can return to a client."""
 
 
 def check_json(value: Any) -> None:
-    """What is written from it is JSON, too, and the same."""
+    """Check that the value round-trips through JSON."""
     assert wire.parse_json(wire.dump_json(value), type(value)) == value
 
 
@@ -49,9 +49,9 @@ def parse_blocks(body: bytes) -> list[tuple[CID, bytes]]:
 
 
 def check_blocks(blocks: list[tuple[CID, bytes]]) -> None:
-    """No more than a body may have; packed, they are the same."""
+    """Check the batch limits, and that the blocks round-trip."""
     assert len(blocks) <= block_batch.MAX_BLOCKS_PER_BATCH and all(len(data) <= wire.MAX_SMALL for _, data in blocks)
-    # The data of an identity CID stands in its name: nobody sends it as a block.
+    # An identity CID contains its data, so it is never sent as a block.
     sent = [(cid, data) for cid, data in blocks if not cid.is_identity]
     assert parse_blocks(block_batch.pack(sent)) == sent
 
@@ -62,13 +62,13 @@ def parse_cids(body: bytes) -> list[CID]:
 
 
 def check_cids(cids: list[CID]) -> None:
-    """No more than a body may have; packed, they are the same."""
+    """Check the batch limit, and that the CIDs round-trip."""
     assert len(cids) <= block_batch.MAX_BLOCKS_PER_BATCH
     assert parse_cids(block_batch.pack_cids(cids)) == cids
 
 
 def check_tokens(tokens: list[tuple[CID, int]]) -> None:
-    """No more than a DISCARD may have; packed, they are the same."""
+    """Check the limit of a DISCARD, and that the tokens round-trip."""
     assert len(tokens) <= block_batch.MAX_TOKENS
     assert block_batch.unpack_tokens(block_batch.pack_tokens(tokens)) == tokens
 
@@ -77,12 +77,12 @@ Outcomes = list[int | errors.P2pfsError | None]
 
 
 def parse_outcomes(body: bytes) -> Outcomes:
-    """What became of as many blocks as there are lines, and as one request can have."""
+    """Parse one block outcome per line, up to the limit of a request."""
     return block_batch.parse_outcomes(body, min(body.count(b"\n") + 1, block_batch.MAX_BLOCKS_PER_BATCH))
 
 
 def check_outcomes(outcomes: Outcomes) -> None:
-    """Written and read again they are the same, but for what a long text is cut to."""
+    """Check that the outcomes round-trip, except that long messages are truncated."""
     again = block_batch.parse_outcomes(block_batch.format_outcomes(outcomes), len(outcomes))
     for one, other in zip(outcomes, again, strict=True):
         if isinstance(one, errors.P2pfsError):
@@ -95,34 +95,34 @@ def check_outcomes(outcomes: Outcomes) -> None:
 # --- the catalog ---------------------------------------------------------------------------------------
 
 def parse_levels(body: bytes) -> tuple[bytes, Digests]:
-    """The answer to DIGESTS, and what it was read from."""
+    """Return the body of a DIGESTS response and its parsed form."""
     return body, parse_digests(body)
 
 
 def check_levels(found: tuple[bytes, Digests]) -> None:
-    """There is one way to write digests; only the time at the end may have zeros in front."""
+    """Check that digests have one encoding. Only the trailing time may have leading zeros."""
     body, digests = found
     again = format_digests(digests)
     assert again.rpartition(b"\n")[0] == body.rpartition(b"\n")[0] and parse_digests(again) == digests
 
 
 def check_seen(seen: dict[str, int] | None) -> None:
-    """Told to others, it is the same."""
+    """Check that the value round-trips."""
     assert seen is None or parse_seen(json.dumps({"seen": seen}).encode("ascii")) == seen
 
 
 def check_stamp(stamp: int) -> None:
-    """There is a later one that every catalog takes."""
+    """Check that a later timestamp exists that every catalog accepts."""
     assert 0 <= stamp < stamp + 1 <= MAX_STAMP
 
 
 def parse_pins(body: bytes) -> list[Pin]:
-    """The body of PIN, or a PART of a BUCKET's answer."""
+    """Parse the body of PIN, or a PART of a BUCKET response."""
     return [Pin.from_wire(row) for row in wire.parse_json(body, list)]
 
 
 def check_pins(records: Iterable[Pin]) -> None:
-    """Each has one canonical form, a bucket, and an order among the others."""
+    """Check that each pin has one canonical form and a partition, and that pins are totally ordered."""
     last = None
     for pin in records:
         assert Pin.from_wire(json.loads(pin.to_bytes())) == pin
@@ -141,7 +141,7 @@ def parse_news(body: bytes) -> News:
 
 
 def check_news(news: News) -> None:
-    """Written and read again they are the same; and a table takes them, in any order, and stays within its bounds."""
+    """Check the round trip, and that a membership table merges the rows in any order and stays within its bounds."""
     sender, rows = news
     assert parse_news(wire.dump_json(news_to_wire(sender, rows))) == news
     tables = [_merged([sender, *rows], sender.id), _merged([*reversed(rows), sender], sender.id)]
@@ -165,17 +165,17 @@ def _merged(rows: list[Member], source_id: str) -> Membership:
 
 
 def check_checkup(checkup: Checkup) -> None:
-    """Written and read again it is the same."""
+    """Check that the value round-trips."""
     assert Checkup.from_wire(wire.dump_json(checkup.to_wire())) == checkup
 
 
 def check_shards(shards: str) -> None:
-    """With itself it is the same."""
+    """Check that merging the states with themselves changes nothing."""
     assert stats.worst([shards, shards]) == shards
 
 
 def check_traffic(hour: list[stats.Traffic]) -> None:
-    """Written and read again it is the same, and sums can be sent, too."""
+    """Check that the traffic round-trips, and that sums of it can be sent too."""
     assert stats.parse_traffic(stats.traffic_to_wire(hour)) == hour
     stats.parse_traffic(stats.traffic_to_wire(stats.add_up([hour, hour])))
 
@@ -196,18 +196,18 @@ def parse_options(body: bytes) -> None:
 
 
 def parse_answer(data: bytes) -> Any:
-    """A line of a node's answer; the first byte says of what kind."""
+    """Parse a line of a node's response. The first byte selects the type."""
     return parsing.parse_line(shape_of(data[:1]), data[1:])
 
 
 @functools.cache
 def shape_of(byte: bytes) -> Any:
-    """Each shape scores by its name and the byte: a new one takes few bytes from the others, and the corpus stays."""
+    """Select a type by rendezvous hashing, so that adding a type remaps few bytes and the corpus stays useful."""
     return max(SHAPES, key=lambda shape: zlib.crc32(byte + shape.__name__.encode()))
 
 
 def check_answer(answer: Any) -> None:
-    """Its JSON is read as the same; whatever is in it can be printed."""
+    """Check that the response round-trips through JSON and can be printed."""
     row = parsing.plain(answer)
     assert parsing.parse_line(type(answer), wire.dump_json(row)) == answer
     assert json.dumps(row, ensure_ascii=False).encode("utf-8", "surrogateescape")
@@ -242,7 +242,7 @@ class _NoPins:
 
 
 def parse_ref(data: bytes) -> resolve.Found:
-    """A REF as it comes in a word of a request."""
+    """Resolve a REF as it arrives in a request argument."""
     nothing: Any = _NoPins()
     return resolve.resolve(arguments.decode_text(data.decode("latin-1")), nothing, nothing, grace_s=60.0)
 

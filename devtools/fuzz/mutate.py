@@ -1,4 +1,4 @@
-"""Inputs without a guide: seeded mutations of a corpus. What `make test` tries, and what there is without atheris."""
+"""Generates seeded mutations of a corpus without coverage guidance, for `make test` and when atheris is missing."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ _WAYS: tuple[Callable[[bytes, random.Random, Sequence[bytes]], bytes], ...] = (
 
 
 def mutations(target: Target, seeds: Sequence[bytes], chance: random.Random) -> Iterator[bytes]:
-    """Without end: one to five changes to one of the seeds, now and then two of them spliced."""
+    """Yield inputs forever, each a seed (sometimes two spliced together) with one to five mutations."""
     words = [word.encode("latin-1") for word in target.words]
     while True:
         data = chance.choice(seeds)
@@ -74,7 +74,7 @@ def mutations(target: Target, seeds: Sequence[bytes], chance: random.Random) -> 
 
 
 def stretched(data: bytes, size: int, chance: random.Random) -> bytes:
-    """An input with some part of it repeated up to that size: what takes time or memory out of proportion shows."""
+    """Repeat a part of the input up to `size`, to expose disproportionate use of time or memory."""
     start, end = _span(data, chance)
     part = data[start:end] or b"a"
     return (data[:end] + part * (max(0, size - len(data)) // len(part)) + data[end:])[:size]

@@ -1,4 +1,4 @@
-"""Targets: what S3 clients send. A request's head is written as `METHOD TARGET`, then `name: value` lines."""
+"""Fuzz targets for S3 requests. A request head is written as `METHOD TARGET`, followed by `name: value` lines."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2pfs.gateway.s3.payload import Payload
 
 NOW = datetime(2026, 1, 2, 3, 4, 5, tzinfo=UTC)
 KEY = signing.SigningKey(b"key", "20260102T030405Z", "20260102/p2pfs/s3/aws4_request", "0" * 64)
-"""Of the signed bodies in the corpus."""
+"""The key of the signed bodies in the corpus."""
 READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Delete": xml_documents.read_delete,
     b"<Complete": xml_documents.read_complete,
@@ -30,7 +30,7 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
 
 
 def parse_request(data: bytes) -> signing.Claim | None:
-    """What a request names, and who says to have signed it."""
+    """Parse a request's target and parameters, and return its signature claim."""
     first, *rest = data.decode("latin-1").split("\n")
     method, _, target = first.partition(" ")
     path, _, query = target.partition("?")
@@ -43,7 +43,7 @@ def parse_request(data: bytes) -> signing.Claim | None:
 
 
 def check_claim(claim: signing.Claim | None) -> None:
-    """It is right or wrong, and an answer can say so."""
+    """Check that the signature is either accepted or rejected with an error that can be serialized."""
     try:
         if claim is not None:
             claim.check("secret")
@@ -52,20 +52,20 @@ def check_claim(claim: signing.Claim | None) -> None:
 
 
 def parse_body(data: bytes) -> tuple[Payload, int]:
-    """The content of a body that stands behind its headers and an empty line, and how long it is."""
+    """Decode a body that follows its headers and an empty line. Return the payload and its length."""
     head, _, body = data.partition(b"\n\n")
     payload = Payload(io.BytesIO(body), _headers(head.decode("latin-1").split("\n")), KEY, ["MD5"])
     return payload, sum(len(piece) for piece in iter(lambda: payload.read(1000), b""))
 
 
 def check_body(found: tuple[Payload, int]) -> None:
-    """It has the length that was announced."""
+    """Check that the body has its declared length."""
     payload, size = found
     assert payload.size in (None, size)
 
 
 def parse_document(data: bytes) -> object:
-    """A document, by the first name in it that is known."""
+    """Parse an XML document, choosing the reader by the first known tag."""
     first = min(READERS, key=lambda name: data.find(name) % (len(data) + 1))
     return READERS[first](data)
 
@@ -79,12 +79,12 @@ def parse_form(data: bytes) -> int:
 
 
 def parse_policy(data: bytes) -> object:
-    """What a form's policy allows."""
+    """Check a POST form's policy."""
     return post_object.check_policy(base64.b64encode(data).decode(), {"key": "a", "bucket": "b"}, NOW)
 
 
 def parse_bucket_policy(data: bytes) -> object:
-    """What a bucket's policy says of a request."""
+    """Evaluate a bucket policy for one request, and validate it."""
     text = data.decode(errors="replace")
     decision = policies.decide(text, "key", "GetObject", "b/a", {"s3:prefix": "a"}.get)
     policies.validate(text, "b", {"key": "store"}.get)

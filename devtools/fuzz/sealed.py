@@ -1,4 +1,4 @@
-"""Targets: what a link leads to. The link's text, segments of a sealed stream, the index of an encrypted directory."""
+"""Fuzz targets for encrypted content: links, the segments of an encrypted stream, and directory indexes."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from p2pfs.crypt.links import Link
 from p2pfs.crypt.segments import HEADER_BYTES, KEY_BYTES, SEGMENT_BYTES, Cipher
 
 KEY = bytes(range(KEY_BYTES))
-"""Of all sealed inputs in the corpus: an attacker who does not know it gets nowhere."""
+"""The key of all encrypted inputs in the corpus. The fuzzer plays an attacker who does not know it."""
 PLAIN = (b"", b"p2pfs", b"a longer text " * 300)
-"""What was sealed under it."""
+"""The plaintexts that were encrypted with this key."""
 
 
 class Told(NamedTuple):
@@ -29,18 +29,18 @@ def parse_link(data: bytes) -> Told:
 
 
 def check_link(told: Told) -> None:
-    """It says the same again, its key has one spelling, and what may be shown is without it."""
+    """Check that the link round-trips, that its key has one spelling, and that display forms omit the key."""
     link, text = told
     assert is_link(text) and Link.parse(str(link)) == link
     fragment = str(link).rpartition("#")[2]
     assert text.endswith("#" + fragment)
     for shown in (link.public, repr(link), without_key(text)):
-        # A name may hold any text, the key's as well.
+        # A name may contain any text, including the key's.
         assert fragment not in shown or text.count(fragment) > 1
 
 
 def parse_sealed(data: bytes) -> bytes:
-    """The plain bytes of a sealed stream, as a client opens it that got this from a node."""
+    """Decrypt a stream as a client does after receiving it from a node."""
     size = segments.plain_size(len(data))
     cipher, sealed = Cipher(KEY, data[:HEADER_BYTES]), memoryview(data)
     out = memoryview(bytearray(min(len(data), SEGMENT_BYTES)))
@@ -51,18 +51,18 @@ def parse_sealed(data: bytes) -> bytes:
 
 
 def check_sealed(plain: bytes) -> None:
-    """It is what was sealed under the key, and nothing that an attacker made of it."""
+    """Check that the result is a genuine plaintext and not a forgery."""
     assert plain in PLAIN
 
 
 def parse_index(data: bytes) -> list[Row]:
-    """The rows of an index, that came in two pieces. It is authentic: whoever has the key may have written it."""
+    """Parse an index that arrives in two pieces. It is authentic, but anyone with the key may have written it."""
     half = len(data) // 2
     return list(index.read_rows([data[:half], data[half:]]))
 
 
 def check_index(rows: list[Row]) -> None:
-    """It can be written and read again, what is in it is found, and no name leads out of its directory."""
+    """Check that the index round-trips, that lookups work, and that no name escapes its directory."""
     again = index.head_line() + b"".join(map(index.row_line, rows))
     assert parse_index(again) == rows
     assert sum({"enter": 1, "leave": -1}.get(row.kind, 0) for row in rows) == 0

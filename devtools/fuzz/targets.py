@@ -1,6 +1,7 @@
-"""The table of targets. A new one is a row here, a function in a file beside it, and a folder in tests/corpus.
+"""The table of fuzz targets. A new target needs a row here, a function in a sibling module, and a directory in
+tests/corpus.
 
-A row: name, what parses, the errors that it may raise, what holds for a value, words of the format, longest input.
+A row has the name, the parser, the allowed errors, the invariant check, the dictionary and the longest input.
 """
 
 from __future__ import annotations
@@ -79,14 +80,14 @@ TARGETS: dict[str, Target] = {target.name: target for target in (
     Target("dag-cbor", content.parse_cbor, (Malformed,), words=("\xd8\x2a\x58\x25\x00", "\xa1\x61a", *_BINARY)),
     Target("dag-json", content.parse_json, (Malformed,), words=('{"/":"', '{"/":{"bytes":"', *_CIDS, *_JSON)),
     Target("chunks", content.cut, (), content.check_cut, max_bytes=1024),
-    # encrypted content: what a user is given, what a node gives, what whoever has the key may have written
+    # encrypted content: links from users, ciphertext from nodes, and indexes from anyone who has the key
     Target("link", sealed.parse_link, (UsageError,), sealed.check_link,
            ("p2pfs:", "#k=", "#f=", "#p=17.", "/", "A" * 43, *_CIDS), limit_bytes=MAX_CHARS),
     Target("sealed", sealed.parse_sealed, (errors.Corrupt,), sealed.check_sealed, ("\x28",), max_bytes=8192),
     Target("sealed-index", sealed.parse_index, (Malformed,), sealed.check_index,
            ('{"p2pfs":"index","version":1}\n', '{"dir":"', '{"end":true}\n', '{"file":"', '{"link":"', '"target":"',
             '"size":', '"key":"', '"}\n', "..", "/", *_JSON)),
-    # what HTTP clients ask for
+    # HTTP requests
     Target("http", gateway.parse_requests, (ProtocolError,), gateway.check_requests,
            ("GET / HTTP/1.1\r\n", "Host: x\r\n", "Content-Length: 3\r\n", "Transfer-Encoding: chunked\r\n", "\r\n\r\n",
             "3\r\nabc\r\n", "0\r\n\r\n", "Expect: 100-continue\r\n"), limit_bytes=256 * 1024),

@@ -1,11 +1,10 @@
 """Limits the number and rate of incoming connections, in total and per address. Authentication is left to TLS.
 
-Unauthenticated connections ("strangers" in the code) never queue. When there are too many, the oldest is closed, so
-that slow clients cannot lock others out: a legitimate handshake takes a few round trips, while an attacker's takes as
-long as it is allowed to.
+Unauthenticated connections never queue. When there are too many, the oldest is closed, so that slow clients cannot lock
+others out: a legitimate handshake takes a few round trips, while an attacker's takes as long as it is allowed to.
 
-An authenticated connection holds a slot ("seat") and is never evicted. A client that finds no free slot gets an error.
-The limits grow with the number of known members, and members always get slots for their probes, because a member that
+An authenticated connection holds a slot and is never evicted. A client that finds no free slot gets an error. The
+limits grow with the number of known members, and members always get slots for their probes, because a member that
 cannot be probed would be declared dead. docs/LIMITS.md lists the numbers.
 """
 
@@ -237,7 +236,7 @@ class ConnectionLimiter:
 
 
 class _Room(NamedTuple):
-    """A slot limit and the party that it applies to."""
+    """A slot limit and the key that it applies to."""
 
     kind: str
     whose: str
@@ -245,14 +244,14 @@ class _Room(NamedTuple):
 
 
 def who(party: Party) -> str:
-    """Return the key for a party's resource limits: one per member, or one for all clients at an address."""
+    """Return the key for a peer's resource limits: one per member, or one for all clients at an address."""
     if party.kind == "member":
         return f"member {party.id}"
     return f"a client in {host_of(party.address.rpartition(':')[0].strip('[]'))}"
 
 
 def _names(party: Party, host: str) -> list[str]:
-    """Return the keys for a party's slot limits: the member, or the client's address and its id within its network.
+    """Return the keys for a peer's slot limits: the member, or the client's address and its id within its network.
 
     There is no limit for all clients of a network together, since it may be a large office.
     """

@@ -187,7 +187,7 @@ class Server:
             self._control_slots.release()
 
     def _timeouts(self, party: Party) -> Limits:
-        """Return the party's timeouts. A user's reader may pause (`cat | less`); a member that does is unhealthy."""
+        """Return the peer's timeouts. A user's reader may pause (`cat | less`); a member that does is unhealthy."""
         return self._limits if party.kind == "member" else self._limits._replace(taking_s=self._limits.idle_s)
 
     def _connection(self, context: Context, stranger: UnauthenticatedClient, address: Any) -> None:
@@ -223,7 +223,7 @@ class Server:
             raise errors.IdentityRefused(why)
 
     def _why_not(self, party: Party) -> str | None:
-        """Return why a connected party may make no more requests, or None if it may."""
+        """Return why a connected peer may make no more requests, or None if it may."""
         if party.kind == "local" and party.issuer not in ("", self._control_role()):
             return "users of the control socket now have a different role"
         return self._refusal(party)

@@ -56,7 +56,7 @@ class Party(NamedTuple):
 
 
 Refusal = Callable[[Party], "str | None"]
-"""Returns the reason to reject a party despite its valid certificate, or None to accept it."""
+"""Returns the reason to reject a peer despite its valid certificate, or None to accept it."""
 ByInvitation = Callable[[str], "GuestContext | None"]
 """Returns the context of the open invitation with a given id, if there is one."""
 

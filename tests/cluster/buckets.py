@@ -1,4 +1,4 @@
-"""Real nodes with S3, for the tests of backups and conflicts. boto3 is the client."""
+"""Helpers that run real nodes with an S3 gateway and access them with boto3."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from p2pfs.gateway.common.node_client import NodeClient as Gateway
 
 @contextlib.contextmanager
 def serving(folder: Path, size: int = 1, with_key: bool = True, **options: str) -> Iterator[Cluster]:
-    """The first node serves S3."""
+    """Run a cluster whose first node serves S3."""
     cluster = Cluster(folder, size, **options)
     cluster[0].options["s3.listen"] = f"127.0.0.1:{free_port()}"
     with cluster:
@@ -29,7 +29,7 @@ def serving(folder: Path, size: int = 1, with_key: bool = True, **options: str) 
 
 
 def boto(node: Node, **config: Any) -> Any:
-    """A client that knows no address but this node's."""
+    """Return a boto3 client that contacts only this node."""
     boto3 = pytest.importorskip("boto3")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("AWS_EC2_METADATA_DISABLED", "true")
@@ -44,7 +44,7 @@ def read(s3: Any, bucket: str, key: str, **more: str) -> bytes:
 
 
 def contents(s3: Any, bucket: str) -> list[Any]:
-    """All that a client can see of a bucket's versions."""
+    """Return everything that a client can see of a bucket's versions."""
     listed = s3.list_object_versions(Bucket=bucket)
     found = list(listed.get("DeleteMarkers", []))
     for version in listed.get("Versions", []):

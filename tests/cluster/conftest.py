@@ -1,4 +1,4 @@
-"""Real nodes for the tests of this folder: `bin/p2pfs-node` processes, TLS on loopback, disks in a temporary folder."""
+"""Fixtures that run real `bin/p2pfs-node` processes, with TLS on loopback and data in a temporary directory."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ processes.is_warm = True
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    """Three nodes, two copies; shared by the tests of a module, which leave all nodes running."""
+    """Three nodes with two replicas, shared by a module's tests, which must leave all nodes running."""
     with Cluster(tmp_path_factory.mktemp("cluster"), 3, cluster__replicas="2", cluster__write_quorum="2") as nodes:
         yield nodes
-    if not request.session.testsfailed:  # pytest itself would keep it to the end of all
+    if not request.session.testsfailed:  # pytest would keep the directory until the end of the session
         shutil.rmtree(nodes.folder, ignore_errors=True)
 
 
 @pytest.fixture
 def big_file(tmp_path: Path) -> Path:
-    """12 MiB and a bit that no other test has stored."""
+    """A random file of just over 12 MiB that no other test has stored."""
     path = tmp_path / "big.bin"
     path.write_bytes(random.Random().randbytes(12 * 1024 * 1024 + 12345))
     return path

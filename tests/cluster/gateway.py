@@ -1,4 +1,4 @@
-"""What the tests of the gateway share: files and folders like those of the public conformance suite, made anew."""
+"""Fixtures for the gateway tests, rebuilt to resemble those of the public IPFS conformance suite."""
 
 from __future__ import annotations
 
@@ -22,35 +22,35 @@ TRICKY = ("a#b?c.txt", "emoji🚀.txt", "Portugal%2C+España=Peninsula Ibérica.
 
 
 class Tree(NamedTuple):
-    """A folder of `SUBDIR` and an index.html below others, as blocks."""
+    """The blocks of a directory tree."""
 
     root: Block
     blocks: dict[Multihash, Block]
 
     def cid(self, *names: str) -> CID:
-        """What is at a path."""
+        """Return the CID at a path."""
         path = [name.encode() for name in names]
         return dag.resolve(lambda cid: self.blocks[cid.multihash].data, self.root.cid, path)
 
 
 def folder(**entries: Block) -> Block:
-    """A directory."""
+    """Build a directory block."""
     links = sorted((name.encode(), block) for name, block in entries.items())
     return node([(block.cid, name, len(block.data)) for name, block in links], unixfs.DIRECTORY_DATA)
 
 
 def pack(root: CID, blocks: Iterable[Block]) -> bytes:
-    """A CAR."""
+    """Build a CAR."""
     return car.header([root]) + b"".join(car.frame(block.cid, block.data) + block.data for block in blocks)
 
 
 def unpack(data: bytes) -> list[CID]:
-    """The CIDs of a CAR's blocks, each verified, in their order."""
+    """Verify a CAR's blocks and return their CIDs in order."""
     return [cid for cid, _ in car.CarReader(io.BytesIO(data).read)]
 
 
 def tree() -> Tree:
-    """All fixtures below one folder."""
+    """Build one directory that contains all fixtures."""
     ascii_file, copy = raw(ASCII), raw(b"hello world\n")
     link = node([], unixfs.encode_symlink(b"ascii.txt"))
     subdir = folder(**{"ascii.txt": ascii_file, "hello.txt": copy, "multiblock.txt": MULTIBLOCK})

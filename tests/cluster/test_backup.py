@@ -38,7 +38,7 @@ class Source(NamedTuple):
     node: Node
     s3: Any
     backup: Path
-    """Of BUCKETS, which no test changes."""
+    """An export of BUCKETS, which no test changes."""
 
 
 @pytest.fixture(scope="module")
@@ -297,7 +297,7 @@ def test_an_export_is_of_one_moment_and_of_any_length(tmp_path: Path) -> None:
 # --- docs/recover.py ---------------------------------------------------------------------------------
 
 def recover(*words: str | Path) -> subprocess.CompletedProcess[str]:
-    """Without any installed package."""
+    """Run docs/recover.py without any installed package."""
     command = [sys.executable, "-IS", ROOT / "docs" / "recover.py", *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 

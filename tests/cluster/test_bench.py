@@ -1,4 +1,4 @@
-"""The bench runs, at a tiny size: what it prints then means nothing, but it prints each figure and judges it."""
+"""Smoke tests of the benchmark at a tiny size. The figures are meaningless, but each must be reported and judged."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ JUDGED = {
     "audit": [], "workers": [], "doubling": 8 * ["< 2.1"], "sparse": ["< 160", "< 40"],
     "holes": [*2 * ["< 2 x ref's time"], "< 0.44"],
 }
-"""What each row's figures are judged by. Not `heal`: it waits for a member to be out, whatever the size."""
+"""The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
 LONG = {"far", "small", "crowd", "four", "audit", "http", "s3", "workers", "doubling", "sparse"}
 
 pytestmark = pytest.mark.timeout(600)

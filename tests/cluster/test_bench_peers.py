@@ -1,4 +1,4 @@
-"""The comparison runs with p2pfs alone; what is not installed is named, with how to get it, and holds up nobody."""
+"""Tests that the comparison benchmark runs with p2pfs alone, and reports how to install the missing systems."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`p2pfs-cli ledger`, on real nodes. A discarded history is made by S3 requests that are then taken back."""
+"""Tests `p2pfs-cli ledger` on real nodes. A discarded history is simulated by undoing S3 requests."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def s3(lone: tuple[Node, Any]) -> Any:
 
 @contextlib.contextmanager
 def discarded(node: Node, *buckets: str) -> Iterator[None]:
-    """What is written in the block is undone, and left as conflicts."""
+    """Undo the writes made in the `with` block, and record them as conflicts."""
     def state() -> dict[RowKey, Row]:
         groups = [("bucket", ""), ("key", ""), *((kind, it) for it in buckets for kind in ("object", "version"))]
         return {row.place: row for group in groups for row in rows(node, *group)}
@@ -154,7 +154,8 @@ def test_what_only_the_node_that_was_not_rolled_back_had_is_restored(tmp_path: P
         wanted = contents(s3, "forked")
         for node in nodes:
             node.stop()
-        for path, data in snapshot.items():  # in place, like the snapshot of a machine: the nodes cannot tell
+        # overwrite in place, like a VM snapshot, so that the nodes cannot detect the rollback
+        for path, data in snapshot.items():
             path.write_bytes(data)
         b.start()
         c.start()

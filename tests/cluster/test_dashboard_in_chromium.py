@@ -1,4 +1,4 @@
-"""The dashboard as people use it: Debian's Chromium clicks, types and uploads."""
+"""End-to-end tests of the dashboard in Debian's Chromium."""
 
 from __future__ import annotations
 
@@ -133,7 +133,7 @@ def test_who_may_only_read_gets_no_buttons_for_more(page: Page) -> None:
 
 
 def test_it_fits_a_phone_and_complains_of_nothing(page: Page) -> None:
-    page.driver.get_log("browser")  # of the tests before: it is given once
+    page.driver.get_log("browser")  # discard the log entries of earlier tests
     page.enter("admin")
     page.wait_text("#rows", "notes.md")
     for width in (360, 820, 1400):

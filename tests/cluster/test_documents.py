@@ -1,4 +1,4 @@
-"""What the documents tell a reader to type, typed: against real nodes."""
+"""Runs the commands in the documentation against real nodes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ ONE_MIB = 1024 * 1024
 
 
 def shell(command: str, folder: Path, **environment: str) -> str:
-    """What a command line prints; a failure fails the test with all of it."""
+    """Run a shell command and return its output. A failure fails the test and shows all output."""
     done = subprocess.run(["sh", "-ec", command], cwd=folder, env=clean_environment(**environment),
                           capture_output=True, text=True, check=False, timeout=60)
     assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
@@ -31,7 +31,7 @@ def shell(command: str, folder: Path, **environment: str) -> str:
 
 
 def clean_environment(**more: str) -> dict[str, str]:
-    """This environment without settings of ours, with this interpreter first."""
+    """Return the environment without P2PFS_ variables, with this interpreter first on the PATH."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
     return {**kept, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), **more}
 
@@ -45,7 +45,7 @@ def fences(text: str, language: str) -> list[str]:
 
 @contextlib.contextmanager
 def started(command: str, folder: Path, **environment: str) -> Iterator[None]:
-    """A command that goes on until the end of the block; SIGTERM has to end it with 0."""
+    """Run a command in the background during the `with` block. It must exit with 0 on SIGTERM."""
     with (folder / "nodes.log").open("ab") as log:
         node = subprocess.Popen(["sh", "-c", f"exec {command}"], cwd=folder, env=clean_environment(**environment),
                                 stdout=log, stderr=log)
@@ -59,7 +59,7 @@ def started(command: str, folder: Path, **environment: str) -> Iterator[None]:
 
 
 def test_a_cluster_in_five_minutes(tmp_path: Path) -> None:
-    # Two machines with each its home; the addresses are of loopback, the rest is what the page says.
+    # Simulate two machines with separate home directories. Only the addresses differ from the README.
     first, second, anywhere = fences((ROOT / "README.md").read_text().partition("## A cluster in five")[2], "sh")[:3]
     (tmp_path / "movie.mkv").write_bytes(random.randbytes(3 * ONE_MIB))
     ports = {f"10.0.0.{number}:4801": f"127.0.0.1:{free_port()}" for number in (1, 2)}
@@ -85,7 +85,7 @@ def test_a_cluster_in_five_minutes(tmp_path: Path) -> None:
 
 
 def use(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, str]], sockets: list[Path]) -> None:
-    """The commands that a user of these two nodes types."""
+    """Run the README's client commands against the two nodes."""
     for socket in sockets:
         wait_until(socket.exists, 60, f"{socket} is there")
     store, get, status = anywhere.strip().splitlines()
@@ -109,7 +109,7 @@ def test_the_python_example_runs(cluster: Cluster, tmp_path: Path) -> None:
 # --- docs/S3.md ----------------------------------------------------------------------------------------
 
 def test_the_first_five_minutes_with_s3(tmp_path: Path) -> None:
-    """What of them is ours; `test_s3_clients.py` has the clients."""
+    """Run the p2pfs commands of that section. `test_s3_clients.py` covers the S3 clients."""
     start, keys = (fences(section("S3.md", title), "sh")[0] for title in ("The first five", "Keys"))
     ports = {f"P2PFS_{name}_LISTEN": f"127.0.0.1:{free_port()}" for name in ("NODE", "S3", "GATEWAY")}
     (tmp_path / "a.jpg").write_bytes(random.randbytes(ONE_MIB))
@@ -146,7 +146,8 @@ def test_the_metrics_reach_a_file(cluster: Cluster, tmp_path: Path) -> None:
     written = (tmp_path / "p2pfs.prom").read_text()
     names = re.findall(r"`(p2pfs_\w*[a-z])\b", section("MONITORING.md", "Metrics"))
     for name in names:
-        assert (f"# TYPE {name} " in written) is not name.startswith("p2pfs_http_"), name  # those are the HTTP door's
+        # only the gateway exports those
+        assert (f"# TYPE {name} " in written) is not name.startswith("p2pfs_http_"), name
 
 
 @pytest.mark.skipif(shutil.which("jq") is None, reason="the scripts need jq")
@@ -225,7 +226,7 @@ def test_a_secret_is_replaced_step_by_step(tmp_path: Path) -> None:
         assert remote() == 0
         copy_client()
         step(new, old, authorities=2)
-        assert remote() == 0  # what was copied in between trusts both
+        assert remote() == 0  # a client directory copied during the rotation trusts both CAs
         stale = tmp_path / "stale"
         shutil.copytree(client, stale)
         copy_client()
@@ -255,7 +256,7 @@ def test_what_a_node_leaves_can_be_read_by_hand(tmp_path: Path) -> None:
         stored = {"big": [big], "blake": ["--hash=blake3", big], "cut": ["--chunker=fastcdc-1MiB", big], "tree": [tree]}
         roots = {name: nodes[0].json("store", f"--name={name}", *map(str, words))[0]["cid"]
                  for name, words in stored.items()}
-        nodes[0].kill()  # a crash must leave something that can be read, too
+        nodes[0].kill()  # the data must be readable after a crash, too
         assert nodes[1].stop() == 0
 
     def recover(name: str, *folders: Path) -> subprocess.CompletedProcess[bytes]:
@@ -283,7 +284,7 @@ def test_what_a_node_leaves_can_be_read_by_hand(tmp_path: Path) -> None:
     path.write_bytes(b"x" * path.stat().st_size)
     with pytest.raises(AssertionError, match=digest):
         shell("\n".join(check[:2]), tmp_path, DATA_DIR=str(data_dirs[0]))
-    assert recover("big", data_dirs[0], data_dirs[1]).stdout == big.read_bytes()  # the branch's other copy
+    assert recover("big", data_dirs[0], data_dirs[1]).stdout == big.read_bytes()  # uses the branch's other replica
     assert f"bad copy: {path}" in recover("big", data_dirs[0]).stderr.decode()
 
 

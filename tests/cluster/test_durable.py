@@ -1,4 +1,4 @@
-"""Acknowledged means durable: the system calls of real nodes, in their order, up to the receipt."""
+"""Traces the system calls of real nodes to check that data is durable before it is acknowledged."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _TOOK = re.compile(r"<(\d+\.\d+)>$")
 
 
 class Call(NamedTuple):
-    """A system call that has ended; times in seconds, of one clock for all processes."""
+    """A completed system call. Times are in seconds, on a clock that all processes share."""
 
     begin: float
     end: float
@@ -33,7 +33,7 @@ class Call(NamedTuple):
 
 
 class Trace:
-    """What one process calls."""
+    """Records the system calls of one process."""
 
     def __init__(self, node: Node, path: Path) -> None:
         assert node.process is not None
@@ -51,12 +51,12 @@ class Trace:
         return not any("TracerPid:\t0\n" in (task / "status").read_text() for task in self._tasks.iterdir())
 
     def end(self) -> None:
-        """Let the process go."""
+        """Detach from the process."""
         self._strace.send_signal(signal.SIGINT)
         self._strace.wait(60)
 
     def calls(self) -> list[Call]:
-        """By the time of their begin."""
+        """Return the calls, ordered by start time."""
         done: list[Call] = []
         open_calls: dict[str, tuple[float, str, str]] = {}
         for line in self._path.read_text(errors="replace").splitlines():
@@ -74,7 +74,7 @@ class Trace:
 
 @contextlib.contextmanager
 def traced(cluster: Cluster, folder: Path) -> Iterator[list[Trace]]:
-    """Every node under strace."""
+    """Attach strace to every node."""
     if shutil.which("strace") is None:
         pytest.skip("there is no strace")
     traces: list[Trace] = []
@@ -87,14 +87,14 @@ def traced(cluster: Cluster, folder: Path) -> Iterator[list[Trace]]:
 
 
 def only(calls: list[Call], names: str, *parts: str) -> Call:
-    """The one call of these names in whose text all parts are."""
+    """Return the only call that has one of these names and contains all `parts`."""
     found = [call for call in calls if call.name in names.split() and all(part in call.text for part in parts)]
     assert len(found) == 1, (names, parts, found)
     return found[0]
 
 
 def durable_at(calls: list[Call], block: str) -> float:
-    """When that block was durable: written, synced, named and its name synced, one after the other."""
+    """Return when the block became durable: written, synced, renamed and its directory synced, in that order."""
     rename = only(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
     _, temp, _, final, _ = rename.text.split('"')
     written = only(calls, "write pwrite64", f"<{temp}>")
@@ -111,7 +111,7 @@ def durable_at(calls: list[Call], block: str) -> float:
 
 
 def logged_at(calls: list[Call], block: str) -> float:
-    """When that block had its name, after a log of small blocks was synced that it was written to before."""
+    """Return when the block was renamed into place, checking that a write-ahead log was synced first."""
     rename = only(calls, "rename renameat renameat2", f"/{block}\"", " = 0 ")
     synced = [call for call in calls if call.name == "fdatasync" and "/recent/" in call.text and " = 0 " in call.text]
     assert any(call.end < rename.begin for call in synced)

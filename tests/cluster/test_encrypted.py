@@ -1,4 +1,4 @@
-"""Encrypted content on real nodes: what lies on their disks, and what another node's client makes of a link."""
+"""Tests encrypted content on real nodes: what reaches their disks, and reading a link through another node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,8 @@ def _no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def make_tree(folder: Path) -> Path:
-    """Small files, empty ones, one of several segments, links, and folders; names that are found when they are told."""
+    """Create small, empty and multi-segment files, a symlink and directories, with names that are easy to search for.
+    """
     tree = folder / "confidential-tree"
     (tree / "passports" / "scans").mkdir(parents=True)
     (tree / "nothing-within").mkdir()
@@ -39,7 +40,7 @@ def make_tree(folder: Path) -> Path:
 
 
 def store(node: Node, path: Path, *options: str) -> str:
-    """Its link."""
+    """Store a path encrypted and return its link."""
     link: str = node.json("store", *(options or ("--encrypt",)), str(path))[0]["link"]
     return link
 
@@ -61,7 +62,7 @@ def another_key(link: str) -> str:
 
 
 def spellings(secret: bytes) -> list[bytes]:
-    """How bytes could stand in a file."""
+    """Return the encodings in which the bytes could appear in a file."""
     return [
         secret, secret.hex().encode(), base64.b64encode(secret).rstrip(b"="),
         base64.urlsafe_b64encode(secret).rstrip(b"="), base64.b32encode(secret).rstrip(b"=").lower(),
@@ -69,7 +70,7 @@ def spellings(secret: bytes) -> list[bytes]:
 
 
 def files_with(folder: Path, secrets: list[bytes]) -> list[tuple[Path, bytes]]:
-    """Which files below a folder have one of them within, or in their names."""
+    """Return the files below a directory whose name or content contains one of the secrets."""
     found = []
     for path in folder.rglob("*"):
         if path.is_file():
@@ -78,7 +79,7 @@ def files_with(folder: Path, secrets: list[bytes]) -> list[tuple[Path, bytes]]:
     return found
 
 
-# --- what nodes get ----------------------------------------------------------------------------------
+# --- what nodes store --------------------------------------------------------------------------------
 
 @pytest.mark.parametrize("how", ["--encrypt", "--key-file", "--passphrase", "--convergent"])
 def test_no_disk_and_no_log_has_a_name_a_byte_or_the_key(
@@ -140,7 +141,7 @@ def test_the_search_of_disks_finds_what_is_stored_in_clear(cluster: Cluster, tmp
         cluster[0].cli("gc")
 
 
-# --- what a link gives at another node ---------------------------------------------------------------
+# --- reading a link through another node -------------------------------------------------------------
 
 def test_a_directory_by_its_link_at_another_node(cluster: Cluster, tmp_path: Path) -> None:
     tree = make_tree(tmp_path)
@@ -175,7 +176,7 @@ def test_a_range_fetches_the_segments_that_it_touches(cluster: Cluster, tmp_path
     before = fetched()
     for node in cluster:
         assert cat(node, link, f"--offset={9 * OTHER}", "--length=10")[0] == 0
-    # For each of the two that may not have them: the table of leaves, the first leaf for its header, and the range's.
+    # Each of the two nodes that may lack them fetches the branch, the first leaf (the header) and the range's leaf.
     assert fetched() - before <= 3 * 3
 
 
@@ -188,7 +189,7 @@ def test_rm_and_restore_by_link(cluster: Cluster, tmp_path: Path) -> None:
     assert cat(cluster[0], link)[:2] == (0, path.read_bytes())
 
 
-# --- what does not open ------------------------------------------------------------------------------
+# --- decryption failures -----------------------------------------------------------------------------
 
 def test_another_key_gives_exit_5_and_nothing_else(cluster: Cluster, tmp_path: Path) -> None:
     tree = make_tree(tmp_path)
@@ -205,7 +206,7 @@ def test_another_key_gives_exit_5_and_nothing_else(cluster: Cluster, tmp_path: P
 
 
 def forged(node: Node, folder: Path, sealed: bytes, link: str) -> str:
-    """The link's key for other bytes: what a node gives that makes up content, and names it rightly."""
+    """Return a link with the same key to other ciphertext, simulating forged content that has a valid CID."""
     path = folder / "forged"
     path.write_bytes(sealed)
     cid = node.json("store", "--chunker=fixed-1MiB", "--name=", str(path))[0]["cid"]
@@ -265,7 +266,7 @@ def test_a_flipped_bit_in_all_copies_gives_exit_5_and_no_file(tmp_path: Path) ->
         done = cluster[1].cli("get", link, "-o", str(here / "back"), check=False)
         assert done.returncode == 5, done.stderr
         assert os.listdir(here) == []
-        # By now the bad copies are in quarantine, and nobody has the block at all.
+        # By now the corrupt replicas are quarantined, so no node has the block.
         code, got, error = cat(cluster[0], link)
         assert code in (3, 5), error
         assert got == b""

@@ -1,4 +1,4 @@
-"""Directories as people have them, on a real node: somebody works in them while they are stored."""
+"""Tests storing realistic directories on a real node, including ones that change during the upload."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 @pytest.fixture
 def busy_home(tmp_path: Path) -> Iterator[Path]:
-    """With an agent that runs, a log that grows, and a database that is written to."""
+    """A home directory with an agent's socket, a growing log and a database that is being written."""
     home = tmp_path / "home"
     home.mkdir()
     (home / "notes").write_text("notes")
@@ -67,7 +67,7 @@ def test_a_home_is_stored_while_somebody_works_in_it(node: Node, busy_home: Path
 
 
 def test_a_file_that_is_sent_again_counts_once(node: Node) -> None:
-    """As from another machine, where the node cannot read for itself."""
+    """Send the bytes inline, as a remote client does when the node cannot read the file itself."""
     with Client(str(node.control)) as client:
         for is_root in (True, False):
             with outgoing(client._calls, "STORE", {"name": "again"}, Deadline(60.0), None) as out:
@@ -84,7 +84,7 @@ def test_a_file_that_is_sent_again_counts_once(node: Node) -> None:
 
 
 def test_modes_and_times_are_kept_and_told(node: Node, tmp_path: Path) -> None:
-    """Whichever way a file comes: its size decides it."""
+    """Cover each way of uploading a file, which depends on its size."""
     tree = tmp_path / "kept"
     (tree / "folder").mkdir(parents=True)
     sizes = {"empty": 0, "tiny": 4096, "small": 4097, "large": MIB, "larger": 3 * MIB}

@@ -1,4 +1,4 @@
-"""The ledger on real nodes: what one acknowledged every other one shows, whoever dies meanwhile."""
+"""Tests on real nodes that every node sees an acknowledged ledger write, even when nodes fail."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def key(number: int) -> RowKey:
 
 
 def change(node: NodeClient, wanted: Change) -> int | RowKey:
-    """As a client that tries again when nobody can tell."""
+    """Commit a transaction, retrying while its outcome is unknown."""
     end = time.monotonic() + AGAIN_S
     while True:
         try:
@@ -39,7 +39,7 @@ def rows(node: NodeClient) -> list[object]:
 
 
 def keepers(cluster: Cluster, number: int) -> int:
-    """How many vote, as that node knows."""
+    """Return the number of voters, as known to that node."""
     return len(names_of_keepers(cluster, number))
 
 
@@ -97,7 +97,7 @@ def test_two_of_five_go_on_when_the_three_keepers_are_lost_and_struck(tmp_path: 
         wait_until(lambda: keepers(cluster, 0) == 3, 30, "three keepers")
         lost = [node for node in cluster if node.name in names_of_keepers(cluster, 0)]
         left = [number for number, node in enumerate(cluster) if node not in lost]
-        cluster[0].kill()  # the clerk
+        cluster[0].kill()  # the leader
         for number in left:
             assert isinstance(change(nodes[number], Change(((key(5 + number), "{}"),))), int)
         for number in left:
@@ -116,7 +116,7 @@ def test_two_of_five_go_on_when_the_three_keepers_are_lost_and_struck(tmp_path: 
         for number in left:
             assert isinstance(change(nodes[number], Change(((key(10 + number), "{}"),))), int)
 
-        lost[0].start()  # it was struck by mistake, and takes itself for a keeper
+        lost[0].start()  # it was forgotten by mistake, and still considers itself a voter
         back = door(cluster, next(number for number, node in enumerate(cluster) if node is lost[0]))
         assert isinstance(change(back, Change(((key(20), "{}"),))), int)
         assert rows(back) == rows(nodes[left[0]]) == rows(nodes[left[1]])

@@ -1,4 +1,4 @@
-"""The main job: what goes in at one node comes out, equal, at another."""
+"""End-to-end tests that content stored at one node is read back unchanged at another."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ MIB = 1024 * 1024
 
 
 def make_tree(folder: Path) -> Path:
-    """A tree with everything that a tree can have."""
+    """Create a tree with every kind of entry."""
     tree = folder / f"tree-{random.randrange(10**9)}"
     (tree / "empty").mkdir(parents=True)
     (tree / "a" / "b" / "c").mkdir(parents=True)
@@ -108,7 +108,7 @@ def test_a_tree_comes_back_with_everything_in_it(cluster: Cluster, tmp_path: Pat
 
 
 def pinned(node: Node) -> set[str]:
-    """The CIDs of its pins. By a client here: a process of the CLI takes long on a busy machine."""
+    """Return the CIDs of the node's pins. This uses `Client`, because the CLI starts slowly on a busy machine."""
     with Client(str(node.control)) as client:
         return {str(row.cid) for row in client.pins()}
 
@@ -190,7 +190,7 @@ def test_ranges(cluster: Cluster, big_file: Path, offset: int, length: int | Non
 
 
 def test_a_range_reads_only_its_blocks(cluster: Cluster, tmp_path: Path) -> None:
-    # One copy, on one node: whoever does not hold it has to fetch, and counts what it fetched.
+    # With one replica, the other nodes have to fetch blocks, and they count each fetch.
     path = tmp_path / "ranged"
     path.write_bytes(random.randbytes(20 * MIB))
     cid = cluster[0].json("store", "--replicas=1", str(path))[0]["cid"]
@@ -249,7 +249,7 @@ def test_peers_and_status(cluster: Cluster) -> None:
     assert [row["name"] for row in rows] == ["node-a", "node-b", "node-c"]
     assert [row["self"] for row in rows] == [True, False, False]
     assert all(row["state"] == "alive" and row["version"] for row in rows)
-    # A member that was late with its answer is named for a moment.
+    # A member that responded late is briefly reported.
     wait_until(lambda: cluster[0].cli("status", check=False).returncode == 0, 60, "all is well")
     status = cluster[0].json("status", check=False)[0]
     assert status["verdict"] == "healthy"

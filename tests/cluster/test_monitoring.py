@@ -1,4 +1,4 @@
-"""The metrics of real nodes, and what conf/ makes of them: alert rules for Prometheus, a dashboard for Grafana."""
+"""Tests the metrics of real nodes against the Prometheus alert rules and the Grafana dashboard in conf/."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def rules() -> dict[str, dict[str, Any]]:
 
 
 def expressions() -> Iterator[str]:
-    """All that rules and dashboard ask Prometheus."""
+    """Yield every PromQL expression of the rules and the dashboard."""
     yield from (rule["expr"] for rule in rules().values())
     for panel in json.loads(DASHBOARD.read_text())["panels"]:
         yield from (target["expr"] for target in panel.get("targets", []))
@@ -46,7 +46,7 @@ def scrape(cluster: Cluster) -> Samples:
 
 
 def fires(expr: str, samples: Samples) -> bool:
-    """Is the condition of a rule true of one scrape? `increase` then means: since the start of the node."""
+    """Evaluate a rule's condition on one scrape. `increase` then means the increase since the node started."""
     def value(match: re.Match[str]) -> str:
         wanted = {tuple(pair.replace('"', "").split("=")) for pair in (match[2] or "").split(",") if pair}
         found = [number for (name, labels), number in samples.items() if name == match[1] and wanted <= set(labels)]
@@ -54,7 +54,7 @@ def fires(expr: str, samples: Samples) -> bool:
 
     text = re.sub(r"\b(sum|max) by \([^)]*\)", r"\1", expr)
     text = re.sub(r"\[\w+\]| offset \w+", "", text)
-    text = re.sub(r"(p2pfs_\w+) > 0 or", r"\1 or", text)  # there as a filter, not as a condition
+    text = re.sub(r"(p2pfs_\w+) > 0 or", r"\1 or", text)  # in PromQL this is a filter, not a condition
     text = re.sub(rf"({METRIC})(?:{{([^}}]*)}})?", value, text).replace("unless", "and not").replace("\n", " ")
 
     def same(number: float, _: float = 0) -> float:
@@ -91,7 +91,8 @@ def test_a_healthy_node_sets_off_no_alert(cluster: Cluster, big_file: Path) -> N
     samples = scrape(cluster)
     conditions = {
         name: rule["expr"] for name, rule in rules().items()
-        if not re.search(r"\bup\b|histogram", rule["expr"])  # Prometheus's own; how busy the machine of the test is
+        # `up` comes from Prometheus, and latencies depend on the test machine's load
+        if not re.search(r"\bup\b|histogram", rule["expr"])
     }
     assert [name for name, expr in conditions.items() if fires(expr, samples)] == []
     for metric, number, alert in (
@@ -150,7 +151,7 @@ SINCE_START = {
     "audit_end_seconds": "0x600", "process_start_time_seconds": "60x600", "audit_interval_seconds": "3600x600",
 }
 CASES: tuple[tuple[str, dict[str, str], int, bool], ...] = (
-    # what fires, of which series (one value a minute), after how many minutes, or does not yet
+    # the alert, its input series (one value per minute), the evaluation time in minutes, and whether it fires
     ("BlocksLost", {"lost_blocks": "0x5 1x20"}, 12, True),
     ("BlocksLost", {"lost_blocks": "0x5 1x20"}, 8, False),
     ("LastCopies", {"single_blocks": "3x60", "silent_blocks": "0x60"}, 20, True),

@@ -1,4 +1,4 @@
-"""What is in buckets, by the command line and the Python client: one node writes, the others read."""
+"""Tests access to bucket objects from the CLI and the Python client. One node writes and the others read."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from p2pfs.identify import identify
 
 @pytest.fixture(scope="module")
 def bucket(cluster: Cluster) -> str:
-    """As an S3 client makes one."""
+    """Create a bucket as the S3 gateway does."""
     with NodeClient(str(cluster[0].control)) as node:
         Backend(node).make(Bucket("photos", 0, 1))
     return "photos"

@@ -1,4 +1,4 @@
-"""CARs with the codecs and hashes of others: kept whole on every node, and given out again."""
+"""Tests that CARs with other codecs and hash functions are imported, replicated and exported intact."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.unit.core.ipld.test_dag_codecs import block, dag_cbor, dag_json, link
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Two nodes, so that blocks travel."""
+    """Two nodes, so that blocks are replicated."""
     with Cluster(tmp_path_factory.mktemp("codecs"), 2, cluster__replicas="2") as cluster:
         yield cluster
 

@@ -27,7 +27,7 @@ from tests.cluster.buckets import boto, serving
 CONF = Path(__file__).parents[2] / "conf"
 INSIDE, OUTSIDE = "127.0.0.2", "127.0.1.2"
 LAN = {"aws:SourceIp": "127.0.0.0/24"}
-"""Has the proxy's own address, too."""
+"""This network includes the proxy's own address."""
 PUBLIC = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
 POLICIES = {
     "lan": [PUBLIC | {"Condition": {"IpAddress": LAN}}],

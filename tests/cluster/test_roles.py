@@ -1,4 +1,4 @@
-"""Clients with a role, granted by a real node: what each may from the command line, and what it is told when not."""
+"""Tests which CLI commands each client role may run on a real node, and the errors for the others."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 @pytest.fixture(scope="module")
 def folders(node: Node) -> dict[str, Path]:
-    """A folder for --tls-dir, by role."""
+    """A directory for --tls-dir for each role."""
     for role in ("read", "store", "admin"):
         node.cli("grant", f"--role={role}", "--expires=1h", f"--output={node.folder / role}", role)
     return {role: node.folder / role for role in ("read", "store", "admin")}
 
 
 def remote(node: Node, folder: Path, *args: str) -> subprocess.CompletedProcess[str]:
-    """The command line over TLS."""
+    """Run the CLI over TLS."""
     return subprocess.run(
         [sys.executable, CLI, f"--node={node.address}", f"--tls-dir={folder}", *args],
         capture_output=True, text=True, errors="replace", timeout=120, check=False,
@@ -49,7 +49,7 @@ VERBS: dict[str, tuple[str, int]] = {
     "ls s3://": ("read", 0), "snapshot none": ("store", 3), "s3 key ls": ("admin", 0),
     "drain": ("admin", 8), "forget none": ("admin", 3), "grant --role=read -o OUT x": ("admin", 0),
 }
-"""The least role of each, and the exit code with which the node then answers."""
+"""The minimum role of each command, and its exit code when it is permitted."""
 RANK = ["read", "store", "admin"]
 
 
@@ -80,7 +80,7 @@ def test_who_may_store_cannot_take_copies_or_a_checksum_from_what_is_pinned(
     node: Node, folders: dict[str, Path], tmp_path: Path
 ) -> None:
     file, car = tmp_path / "file", tmp_path / "car"
-    file.write_bytes(os.urandom(2_500_000))  # of several blocks: an import computes no SHA-256
+    file.write_bytes(os.urandom(2_500_000))  # several blocks, so that an import computes no SHA-256
     node.cli("store", "--replicas=3", "--name=dear", str(file))
     before = pinned(node, "dear")
     assert before["replicas"] == 3
@@ -89,7 +89,8 @@ def test_who_may_store_cannot_take_copies_or_a_checksum_from_what_is_pinned(
         done = remote(node, folders["store"], *words, "--replicas=1", "--name=dear")
         assert done.returncode == 0, done.stderr
         assert pinned(node, "dear") == {**before, "created": pinned(node, "dear")["created"]}
-    for role, replicas in (("admin", 1), ("store", 2), ("store", 2)):  # more go, and are what there is then
+    # an admin may reduce the replicas, and the store role may raise them
+    for role, replicas in (("admin", 1), ("store", 2), ("store", 2)):
         assert remote(
             node, folders[role], "store", f"--replicas={replicas}", "--name=dear", str(file)
         ).returncode == 0
@@ -126,7 +127,7 @@ def test_a_key_that_others_can_read_is_not_used(node: Node, folders: dict[str, P
 
 
 def test_an_authority_of_ones_own_issues_roles_with_openssl(tmp_path: Path) -> None:
-    """By the commands of docs/SECURITY.md; and a client whose certificate does not name its use."""
+    """Follow the commands in docs/SECURITY.md, and also try a client certificate without an extended key usage."""
     _, _, recipe = (ROOT / "docs/SECURITY.md").read_text().partition("\n### An authority of your own\n")
     commands = recipe.partition("```sh\n")[2].partition("```")[0]
     signs = next(line for line in commands.splitlines() if "-in alice/request.pem" in line)

@@ -1,4 +1,4 @@
-"""`get --update`, and gets that go on where they were: on a real node, from here and afar, encrypted and not."""
+"""Tests `get --update` and resumed downloads on a real node: local and remote, with and without encryption."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def data(size: int) -> bytes:
 
 
 def make_tree(path: Path) -> Path:
-    """Two versions differ in what the tests change."""
+    """Create a small tree that the tests then modify."""
     (path / "sub" / "deep").mkdir(parents=True)
     (path / "sub" / "small").write_bytes(b"1")
     (path / "sub" / "deep" / "big").write_bytes(data(4 * MIB))
@@ -69,7 +69,7 @@ def refer(client: Client, path: Path, encrypt: bool) -> str:
 
 
 def count_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The sizes of all pieces of files that come from now on."""
+    """Return a list that collects the size of every file chunk downloaded from now on."""
     sizes: list[int] = []
     usual = type(client._calls).parts
 
@@ -89,7 +89,7 @@ def count_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 def state(path: Path) -> tuple[int, int]:
-    """Changes whenever it is written to or replaced."""
+    """Return a value that changes whenever the file is written or replaced."""
     return path.stat().st_ino, path.stat().st_ctime_ns
 
 
@@ -240,7 +240,7 @@ def test_a_home_is_not_emptied(clients: dict[str, Client], tmp_path: Path, monke
 
 
 def car_of(path: Path, content: bytes) -> Path:
-    """A directory that nobody writes to, with a file in it, as `ipfs add` keeps modes and times."""
+    """Write a CAR of a read-only directory with one file, with modes and times as `ipfs add` stores them."""
     blocks = []
 
     def keep(links: list[tuple[bytes, bytes, int]], data: bytes, mode: int) -> CID:
@@ -288,7 +288,7 @@ def test_an_interrupted_get_goes_on(
     clients: dict[str, Client], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, where: str, encrypt: bool, left: bytes,
     most: int,
 ) -> None:
-    """With whatever a crash left of it."""
+    """Resume from any partial file that a crash may have left."""
     client, source = clients[where], tmp_path / "source"
     source.write_bytes(WHOLE)
     ref = refer(client, source, encrypt)

@@ -1,4 +1,4 @@
-"""A name stands for its newest version: what is removed, kept and brought back of the others. One node for all."""
+"""Tests removing, retaining and restoring the versions of a name. All tests share one node."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def client(node: Node) -> Iterator[Client]:
 
 
 def store(client: Client, name: str, *contents: str) -> list[str]:
-    """A version for each; their CIDs."""
+    """Store one version per content and return their CIDs."""
     return [str(client.store(io.BytesIO(content.encode()), name=name).cid) for content in contents]
 
 
@@ -195,7 +195,7 @@ def test_a_folder_has_a_size_and_the_cluster_room(client: Client, node: Node, tm
 
 
 def keep(node: Node, content: str, **options: object) -> dict[str, Any]:
-    """STORE with options of later clients."""
+    """Send a raw STORE request with arbitrary options."""
     with closing(connect(str(node.control), None, 10.0, None)) as connection:
         stream = connection.stream("STORE", body=json.dumps(options).encode())
         connection.send_record("SMALL", "x", body=content.encode())

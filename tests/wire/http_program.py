@@ -1,4 +1,4 @@
-"""A process with the HTTP server of the doors and a small application: for test_http.py, which speaks to it."""
+"""Runs the gateway's HTTP server with a small application, as a subprocess of test_http.py."""
 
 import p2pfs.patched  # noqa: F401, I001 - before all else
 
@@ -17,7 +17,7 @@ BLOCK = bytes(range(256)) * 4096
 
 
 def content(start: int, length: int) -> Iterator[bytes]:
-    """Bytes of an endless file, a MiB at most at once."""
+    """Yield a range of an endless file, at most 1 MiB at a time."""
     end = start + length
     while start < end:
         stop = min(end, (start // MIB + 1) * MIB)

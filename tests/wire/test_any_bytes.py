@@ -1,4 +1,4 @@
-"""Whatever somebody sends, a server answers in the grammar, in order, and stays in step or hangs up."""
+"""Tests that for any input, a server sends well-formed responses in order, and stays in sync or disconnects."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ REFUSED = {"UNPIN": "NOT_FOUND", "IMPORT": "NOT_FOUND", "HAVE": "NO_SPACE"}
 
 
 def answer(session: Session, line: Line) -> None:
-    """Any verb: what it was sent, as the answer; records up to the outermost END. Three have refusals of their own."""
+    """Handle any verb by echoing its body and its records up to the outermost END. Three verbs raise errors."""
     if line.verb.name == "HAVE":
         raise errors.NoSpace("before its body was read")
     seen = [line.verb.name.encode(), session.body()]
@@ -53,7 +53,7 @@ LIMITS = Limits(linger_s=0.2)
 
 
 def serve(party: Party, sent: bytes) -> bytes:
-    """All that a server says to these bytes and a closed end."""
+    """Send these bytes and EOF to a server, and return everything that it responds."""
     server = Server(spawn, semaphore, LIMITS)
     server.handlers.update(dict.fromkeys(wire.VERBS, answer))
     ours, theirs = socket.socketpair()
@@ -66,7 +66,7 @@ def serve(party: Party, sent: bytes) -> bytes:
 
 
 def replies(heard: bytes) -> list[str]:
-    """The kinds of the replies, in order. Raises ProtocolError when something is none."""
+    """Return the kinds of the replies in order, failing if one is malformed."""
     kinds = []
     while heard:
         line, end, heard = heard.partition(b"\r\n")

@@ -1,7 +1,7 @@
-"""Requests as bytes, from the files of valid/ and invalid/, however the network cuts them.
+"""Parses the raw requests in valid/ and invalid/, split into reads at every offset.
 
-A case is a file NAME.txt with what a client sends and NAME.expect: for valid ones a JSON list of verb, arguments and
-body for each request, for invalid ones the token of the error. A bug report becomes two files.
+A case is a file NAME.txt with what a client sends, and a file NAME.expect. For a valid case, that has a JSON list of
+verb, arguments and body per request; for an invalid one, the error token. A bug report becomes two such files.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The asking side when something goes wrong, and the server when it cannot accept."""
+"""Tests error handling on the client side of a connection, and a server that cannot accept connections."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def refuse_store(session: Session, line: Line) -> None:
     session.body()
     session.part(b'{"bytes":0,"new_bytes":0}')
     session.next_record()
-    # Any refusal there is, also one that would be our own connection's if it came from nearer.
+    # The server may send any error, even one that would otherwise mean that our own connection failed.
     raise errors.Unreachable("the last holder went away")
 
 
@@ -55,7 +55,7 @@ def send_until_it_fails(connection: Connection) -> None:
         send()
 
 
-# --- last words --------------------------------------------------------------------------------------
+# --- final errors ------------------------------------------------------------------------------------
 
 def ask(node: Running, kind: str, folder: Path) -> Connection:
     return node.local() if kind == "local" else node.member(folder)
@@ -89,7 +89,7 @@ def test_half_a_last_word_is_none(left: bytes) -> None:
 
 
 class Sent(Script):
-    """A socket that takes everything, and gives its bytes one by one."""
+    """A socket that accepts every send, and returns its data one byte at a time."""
 
     def __init__(self, data: bytes) -> None:
         super().__init__(data, [1])
@@ -98,10 +98,10 @@ class Sent(Script):
         return len(data)
 
 
-# --- waits -------------------------------------------------------------------------------------------
+# --- timeouts ----------------------------------------------------------------------------------------
 
 class Asked(Limits):
-    """Limits that note which of them were asked for, as a client's deadline does."""
+    """Timeouts that record each access. A client's deadline computes them on access, too."""
 
     asked: list[str]
 
@@ -137,7 +137,7 @@ def test_each_wait_asks_for_its_limit_when_it_begins() -> None:
 # --- accepting ---------------------------------------------------------------------------------------
 
 class OutOfDescriptors:
-    """The listener of a process that can open nothing more for a while."""
+    """A listener that temporarily fails with EMFILE."""
 
     def __init__(self, listener: socket.socket, pauses: list[float]) -> None:
         self._listener = listener
@@ -156,7 +156,7 @@ def test_a_server_that_cannot_accept_waits_longer_each_time(
 ) -> None:
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
-    monkeypatch.setattr(server_module, "CONTROL_SLOTS", 1)  # a failure may not cost one
+    monkeypatch.setattr(server_module, "CONTROL_SLOTS", 1)  # a failure must not leak a slot
     server = server_module.Server(spawn, semaphore)
     server.listen_unix(str(tmp_path / "control.sock"), 0o600)
     door = server._doors.pop()
@@ -221,7 +221,7 @@ def test_a_node_that_stops_answers_what_it_was_asked_and_no_more(tmp_path: Path)
 
 
 def test_half_open_connections_end_in_their_time(tmp_path: Path) -> None:
-    # As long as the handshake of a friend takes on any machine.
+    # Long enough for a legitimate handshake on any machine.
     with running(tmp_path, {"STATUS": status}, SHORT._replace(handshake_s=2.0), max_connections=1) as node:
         silent = [node.raw() for _ in range(3)]
         assert [read_all(sock) for sock in silent] == [b""] * 3
@@ -231,14 +231,14 @@ def test_half_open_connections_end_in_their_time(tmp_path: Path) -> None:
             assert friend.request("STATUS") == b"member"
 
 
-# --- strangers ---------------------------------------------------------------------------------------
+# --- untrusted clients -------------------------------------------------------------------------------
 
 def test_a_self_signed_certificate_is_not_served(tmp_path: Path) -> None:
     stranger = material(tmp_path / "stranger")
     key = certificates.load_key(Path(stranger.key).read_bytes())
     now = datetime.datetime.now(datetime.UTC)
     day = datetime.timedelta(days=1)
-    # The name of the true authority: what is checked is the signature.
+    # Use the real CA's name, to show that the signature is checked.
     issuer = certificates.derive_authority("one").certificate.subject
     pem = (
         x509.CertificateBuilder().subject_name(issuer).issuer_name(issuer).public_key(key.public_key())

@@ -1,4 +1,4 @@
-"""Who comes too often, too fast or in too great numbers is turned away, and everybody else is served all the while."""
+"""Tests that connection and rate limits reject excessive clients while all others are still served."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_silent_strangers_go_when_others_come(
     friend = material(tmp_path / "friend")
     with contextlib.ExitStack() as stack:
         silent = [stack.enter_context(node.raw()) for _ in range(10)]
-        assert [read_all(sock) for sock in silent[:7]] == [b""] * 7  # their 10 s are not over by far
+        assert [read_all(sock) for sock in silent[:7]] == [b""] * 7  # long before the 10 s handshake timeout
         stack.enter_context(contextlib.closing(ask(node, friend)))
         assert refused("crowd") - before == 8
         assert len(node.server._limiter._unauthenticated) == 2
@@ -121,9 +121,9 @@ def test_a_bug_at_the_door_costs_one_connection_and_not_all_that_come_after(
 def test_a_client_of_a_crowd_waits_for_its_turn(
     node: Running, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, option: int
 ) -> None:
-    """HANDSHAKES_PER_S is for all that are behind one address: a loop of commands there must not see errors.
+    """HANDSHAKES_PER_S is shared by all clients at an address, and a loop of commands there must not see errors.
 
-    Early versions of Python 3.11 have the option by default, which changes what the end of a connection raises.
+    Early versions of Python 3.11 set the option by default, which changes the exception for a closed connection.
     """
     from_dir = tls.client_context_from_dir
 
@@ -192,7 +192,7 @@ def test_messages_of_one_member_wait_and_those_of_others_do_not(
     pauses: list[float] = []
     monkeypatch.setattr(server_module.time, "sleep", pauses.append)
     monkeypatch.setattr(connection_limits, "MESSAGE_BURST_BYTES", 100_000)
-    monkeypatch.setattr(node.server._limiter, "_clock", Clock())  # it stands still: room comes back with time
+    monkeypatch.setattr(node.server._limiter, "_clock", Clock())  # frozen, so that the allowance does not refill
 
     def answer(session: Session, line: Line) -> None:
         session.body()
@@ -259,7 +259,7 @@ def test_a_client_that_finds_the_queue_of_the_control_socket_full_waits_for_its_
     assert turned_away
 
 
-# --- the doorman by itself ---------------------------------------------------------------------------
+# --- the connection limiter alone --------------------------------------------------------------------
 
 class Clock:
     """A clock that is set by hand."""
@@ -316,7 +316,8 @@ def test_seats_are_given_back(sock: socket.socket) -> None:
 
 
 def test_there_are_seats_for_all_members_and_always_for_their_probes(sock: socket.socket) -> None:
-    """A hundred on one machine, each with its seven connections; and strangers with certificates take all the rest."""
+    """100 members on one machine use seven connections each, and unknown peers with certificates take all other slots.
+    """
     limiter = ConnectionLimiter(512, Clock())
     members = {f"{number:032}": (f"10.0.0.1:{5000 + number}",) for number in range(100)}
     limiter.know(members)

@@ -1,6 +1,4 @@
-"""The HTTP server of the doors (p2pfs/gateway/http/server.py): what clients may send, how answers end, what the slow
-cost.
-"""
+"""Tests the gateway's HTTP server: request validation, response framing, and the cost of slow clients."""
 
 from __future__ import annotations
 
@@ -35,7 +33,7 @@ def port() -> Iterator[int]:
 
 
 def talk(port: int, *words: bytes) -> bytes:
-    """All that comes back until the server closes; b"reset" at the end when it broke the connection off."""
+    """Send the data and return all that is received until EOF, followed by b"reset" if the connection was reset."""
     with socket.create_connection(("127.0.0.1", port), 20) as sock:
         for word in words:
             sock.sendall(word)

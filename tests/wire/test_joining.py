@@ -1,4 +1,4 @@
-"""Guests over real sockets and TLS: what an invitation opens, and what it does not."""
+"""Tests over real sockets and TLS what an invitation allows a guest to do."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Clock:
 
 
 class Host(NamedTuple):
-    """A node that serves the verbs of joining, and nothing else that matters here."""
+    """A node that serves JOIN. All other verbs are stubs."""
 
     running: Running
     invitations: Invitations
@@ -57,7 +57,7 @@ class Host(NamedTuple):
 
 
 def services_of(invitations: Invitations, name: str, secret: str = SECRET) -> Any:
-    """As much of a node as JOIN asks for."""
+    """Return the parts of a node's services that JOIN uses."""
     me = types.SimpleNamespace(id=name, addresses=("10.0.0.1:4801",))
     cluster = types.SimpleNamespace(membership=types.SimpleNamespace(me=me), members=list)
     return types.SimpleNamespace(
@@ -91,14 +91,14 @@ def host(tmp_path: Path) -> Iterator[Host]:
 
 
 def guest_of(text: str, *, name: str | None = None, files: Material | None = None) -> Connection:
-    """The connection of somebody who has a token, or claims to."""
+    """Connect as a guest with a genuine or forged token."""
     authority = certificates.derive_authority(text, certificates.INVITATION)
     context = join_request._context(authority) if files is None else tls.client_context(*files.files)
     return connect(parse_token(text).address, context, 10.0, None, name=name or server_name(authority.id))
 
 
 def altered(text: str, **fields: Any) -> str:
-    """Another token, with a right checksum."""
+    """Return a modified token with a valid checksum."""
     return format_token(parse_token(text)._replace(**fields))
 
 
@@ -143,7 +143,7 @@ def test_members_clients_and_local_users_have_no_use_for_join(host: Host, tmp_pa
 
 
 def test_the_certificate_of_a_guest_gives_no_right_but_one_whatever_it_says(host: Host, tmp_path: Path) -> None:
-    # Who has the token has the authority's key, and can write any name into a certificate.
+    # Anyone with the token has the CA's key, and can put any name in a certificate.
     text = host.invite()
     for role in ("", "admin"):
         files = material(tmp_path / f"guest{role}", text, role=role, purpose=certificates.INVITATION)
@@ -154,7 +154,7 @@ def test_the_certificate_of_a_guest_gives_no_right_but_one_whatever_it_says(host
 
 
 def test_nor_does_one_that_names_its_issuer_in_other_letters(host: Host, tmp_path: Path) -> None:
-    # OpenSSL takes both names for the same one.
+    # OpenSSL treats both names as equal.
     text = host.invite()
     authority = certificates.derive_authority(text, certificates.INVITATION)
     files = material(tmp_path / "guest", text, purpose=certificates.INVITATION)
@@ -240,10 +240,10 @@ def test_and_so_is_one_who_does_not_look_at_the_nodes_certificate(host: Host, tm
     text = host.invite()
     authority = certificates.derive_authority(text, certificates.INVITATION)
     strangers = [
-        material(tmp_path / "member", SECRET),  # of this cluster even
+        material(tmp_path / "member", SECRET),  # even a member of this cluster
         material(tmp_path / "client", SECRET, role="admin"),
         material(tmp_path / "other", altered(text, secret=bytes(16)), purpose=certificates.INVITATION),
-        material(tmp_path / "cluster", text),  # the same text as another kind of secret
+        material(tmp_path / "cluster", text),  # the same text, used as a cluster secret
     ]
     for files in strangers:
         context = tls.client_context(*files.files)
@@ -284,7 +284,7 @@ def test_members_come_in_as_ever(host: Host, tmp_path: Path) -> None:
         assert connection.request("DIGESTS") == b"reached"
 
 
-# --- who poses as the node -------------------------------------------------------------------------------
+# --- impostor nodes --------------------------------------------------------------------------------------
 
 def test_another_node_at_that_address_is_not_told_anything(host: Host, tmp_path: Path) -> None:
     text = host.invite()
@@ -311,7 +311,7 @@ def test_during_a_rotation_either_secret_is_the_clusters(host: Host) -> None:
     assert ask(token, "b").secrets == ["c" * 64, SECRET]
 
 
-# --- requests that make no sense -------------------------------------------------------------------------
+# --- invalid requests ------------------------------------------------------------------------------------
 
 @pytest.mark.parametrize(("words", "error"), [
     (("p2pfs/2", "b"), errors.ProtocolError), ((wire.VERSION, "b\nc"), errors.UsageError),

@@ -1,4 +1,4 @@
-"""What p2pfs/net promises on threads it keeps on greenlets: the same tests in a process patched as a node is."""
+"""Reruns the tests of p2pfs/net on greenlets, in a process that is monkey-patched like a node."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ sys.exit(pytest.main(["-q", "-p", "no:cacheprovider", *sys.argv[1:]]))
 
 
 def test_streams_and_server_on_greenlets() -> None:
-    # A folder of its own: gevent closes the descriptors of directories late, and when pytest removes the old folders of
-    # all runs in one go, the process runs out of them. A short one: the path of a socket has at most 107 bytes.
+    # Use a separate directory: gevent closes directory descriptors late, so the process runs out of them when pytest
+    # removes the directories of old runs. Keep it short, because a socket path has at most 107 bytes.
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-c", PROGRAM, f"--basetemp={folder}/run", *TESTS]
         done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=250, check=False)

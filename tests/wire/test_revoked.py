@@ -1,4 +1,4 @@
-"""Who is revoked gets nothing from a server, from that moment on, and reads why."""
+"""Tests that a revoked peer is cut off immediately and is given the reason."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each verb over real TLS with each role: allowed, or refused in a way that says what lacks and leaves all in step."""
+"""Tests each verb with each role over real TLS. An error names the missing right and keeps the connection in sync."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.sockets import Running, material, running, semaphore, spawn
 from tests.wire.test_any_bytes import ALL, BETWEEN_MEMBERS, READING, STORING
 
 MAY = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {BETWEEN_MEMBERS}"}
-"""By role; without one it is a member. Written by hand, so that a change of the table shows."""
+"""The allowed verbs by role, with "" for a member. They are listed explicitly, so that a change to the table shows."""
 WORDS: dict[arguments.Type, Any] = {
     arguments.INT: 1, arguments.END: None, arguments.TEXT: "x", arguments.MODE: "check",
     arguments.CID_WORD: CID(0x55, b"\x12\x20" + bytes(32)),
@@ -34,7 +34,7 @@ WORDS: dict[arguments.Type, Any] = {
 
 
 def answer(session: Session, line: Line) -> None:
-    """Any verb: its name."""
+    """Handle any verb by replying with its name."""
     session.body()
     if line.verb.streams_in:
         while session.next_record().verb.name != "END":
@@ -50,7 +50,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 
 @pytest.fixture(scope="module", params=MAY)
 def caller(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, node: Running) -> Iterator[Any]:
-    """A role, and how to connect with it."""
+    """A role, and a function that connects with it."""
     folder = tmp_path_factory.mktemp("caller")
     context = tls.client_context(*material(folder, role=request.param).files)
     return request.param, lambda: connect(node.address, context, 10.0, node.node.id)
@@ -115,7 +115,7 @@ with socket.socket(socket.AF_UNIX) as sock:
 
 
 def ask_as(uid: int, path: Path) -> list[str]:
-    """What a process of another user is answered."""
+    """Return the replies that a process of another user gets."""
     interpreter = shutil.which("python3", path="/usr/local/bin:/usr/bin:/bin") or sys.executable
     done = subprocess.run(
         [interpreter, "-I", "-c", ASK_AS, str(path), str(uid), str(WORDS[arguments.CID_WORD])],
@@ -147,7 +147,7 @@ def test_other_users_of_the_control_socket_have_the_rights_configured(
         said = ask_as(uid, open_folder / "control.sock")
     finally:
         server.close()
-    # Members' verbs are for members, whoever asks.
+    # Member verbs are forbidden to every local user.
     assert said == ["OK 6", "OK 7", "OK 5"][:may] + ["ERR FORBIDDEN"] * (4 - may)
 
 

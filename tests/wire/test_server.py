@@ -1,4 +1,4 @@
-"""A server over real sockets and TLS: who gets in, what is refused and how, and what each end is told."""
+"""Tests a server over real sockets and TLS: authentication, rejections, and the errors that each side sees."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ def local(node: Running) -> Iterator[Connection]:
         yield connection
 
 
-# --- requests and answers ----------------------------------------------------------------------------
+# --- requests and responses --------------------------------------------------------------------------
 
 def test_blocks_go_both_ways(member: Connection) -> None:
     assert member.request("PUT", BLOCK, body=memoryview(LARGE)) == b"new"
@@ -194,7 +194,7 @@ def test_a_request_streams_in(local: Connection) -> None:
 @pytest.mark.parametrize("kind", ["local", "member"])
 @pytest.mark.parametrize("linger_s", [0.02, 5.0])
 def test_who_is_refused_while_sending_hears_why(tmp_path: Path, kind: str, linger_s: float) -> None:
-    """Whether the node still reads what comes, or has hung up and sending fails: its reason can be read."""
+    """The error can be read whether the node is still draining the input or has closed, so that sending fails."""
     with running(tmp_path, HANDLERS, Limits(linger_s=linger_s)) as node, \
             contextlib.closing(node.local() if kind == "local" else node.member(tmp_path / "m")) as connection:
         answer = connection.stream("STORE", body=b"{}")
@@ -214,7 +214,7 @@ def test_requests_may_be_pipelined(node: Running) -> None:
         assert read_all(sock).startswith(done + refused + done + b"ERR UNKNOWN_VERB 'FROB' is not one of")
 
 
-# --- what is wrong -----------------------------------------------------------------------------------
+# --- errors ------------------------------------------------------------------------------------------
 
 @pytest.mark.parametrize(("sent", "token"), [
     (b"FROB\r\n", b"UNKNOWN_VERB"),
@@ -286,7 +286,7 @@ def test_a_silent_server_is_given_up(tmp_path: Path) -> None:
             assert connection.is_broken
 
 
-# --- who gets in -------------------------------------------------------------------------------------
+# --- authentication ----------------------------------------------------------------------------------
 
 def test_kinds_of_peers(node: Running, tmp_path: Path) -> None:
     friend = material(tmp_path / "friend")
@@ -460,7 +460,7 @@ def test_descriptors_have_their_limit(node: Running) -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-# --- room and stopping -------------------------------------------------------------------------------
+# --- limits and shutdown -----------------------------------------------------------------------------
 
 def test_a_full_node_lets_the_operator_in(tmp_path: Path) -> None:
     with running(tmp_path, HANDLERS, max_connections=1) as node:

@@ -28,7 +28,7 @@ class Step(NamedTuple):
     """`:` a line, `|` a body, ` ` it closes the connection."""
     text: str
     number: int
-    """Where in the document."""
+    """The line number in the document."""
 
 
 def steps() -> Iterator[Step]:
@@ -53,7 +53,7 @@ def steps() -> Iterator[Step]:
 
 
 class Talk:
-    """One connection to the control socket after the other."""
+    """A connection to the control socket that reconnects after the server closes it."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -72,7 +72,7 @@ class Talk:
         while True:
             line = self._file.readline().decode()
             assert line == "" or line.endswith("\r\n")
-            # Progress comes when time has passed, so it has no place in a transcript.
+            # Progress parts depend on timing, so they are not in the transcript.
             if not line.startswith("PART ") or not self._file.peek().startswith(b'{"bytes":'):
                 return line.removesuffix("\r\n")
             self.read_body(line)

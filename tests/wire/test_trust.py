@@ -1,4 +1,4 @@
-"""Who was let in once and is not trusted any more: what is being answered is answered, and that was the last."""
+"""Tests that a peer that is no longer trusted gets the response to its current request, and no more."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_the_issuer_of_a_certificate_is_known_and_its_connections_end_with_the_t
             busy.request("STATUS")
         assert friend.request("STATUS") == new.encode()
         local.request("STATUS")
-        # And who was in the middle of his handshake meanwhile.
+        # The same applies to a peer that completes its handshake afterwards.
         late = stack.enter_context(contextlib.closing(knock("old")))
         with pytest.raises(errors.IdentityRefused, match="not any more"):
             late.request("STATUS")

@@ -1,4 +1,4 @@
-"""Keys, node ids and what a cluster's authority issues."""
+"""Tests keys, node ids and the certificates that a cluster's CA issues."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def issued(secret: str = "a", name: str = "n") -> tuple[x509.Certificate, certif
 def test_every_node_derives_the_same_authority_to_the_byte() -> None:
     assert certificates.derive_authority("secret").pem == certificates.derive_authority("secret").pem
     assert certificates.derive_authority("secret").fingerprint == (
-        # Fixed for ever: another value would part the nodes of a cluster that is upgraded one by one.
+        # This must never change, or a rolling upgrade would split the cluster.
         "5dd00903e9f0b56acb970ed90d63fe0e3d6c3e5c560ed14cea00cb182d69b8e0"
     )
 

@@ -1,4 +1,4 @@
-"""Connections to host names while the resolver hangs."""
+"""Tests connecting to host names while the resolver hangs."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Iterator[Resolver]:
 
 @pytest.fixture
 def port() -> Iterator[int]:
-    """Of somebody who listens on 127.0.0.1, and nowhere else."""
+    """A port with a listener on 127.0.0.1 only."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         yield listener.getsockname()[1]
 
@@ -89,7 +89,7 @@ def test_so_many_names_are_looked_up_at_once(resolver: Resolver, monkeypatch: py
 
 
 def _join() -> None:
-    """Until no name is looked up any more."""
+    """Wait until all lookups have finished."""
     for thread in threading.enumerate():
         if thread.name.startswith("look-up-"):
             thread.join(WAIT_S)

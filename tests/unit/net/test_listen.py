@@ -1,4 +1,4 @@
-"""Where a node listens, and what it says when it cannot, or when nobody can reach it there."""
+"""Tests the errors and warnings for listen addresses that cannot be bound or reached."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_a_port_that_is_taken_is_refused() -> None:
 def test_a_name_that_only_this_machine_reaches_is_said(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, name: str, is_said: bool
 ) -> None:
-    """As /etc/hosts of Debian has it for the machine's own name."""
+    """Debian's /etc/hosts maps the machine's own name to 127.0.1.1."""
     real = socket.getaddrinfo
 
     def look_up(host: str, *args: Any, **options: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Who gets a member's rights, by the certificate alone: whatever the authority signed."""
+"""Tests how a peer's kind and rights are derived from any certificate that the CA may have signed."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def spki(key: certificates.Key | ec.EllipticCurvePrivateKey) -> bytes:
 
 
 class Secure:
-    """What `party_of` asks of a socket."""
+    """The part of a TLS socket that `party_of` uses."""
 
     context = None
 
@@ -56,7 +56,7 @@ def certificate(
     names: tuple[str, ...], key: certificates.Key | ec.EllipticCurvePrivateKey = KEY, units: tuple[str, ...] = (),
     now: datetime.datetime = NOW, uses: tuple[x509.ObjectIdentifier, ...] = (),
 ) -> bytes:
-    """What somebody who has the authority can make: any names and units at all."""
+    """Issue a certificate with arbitrary names and units, as anyone who has the CA's key can."""
     authority = certificates.derive_authority(SECRET)
     subject = x509.Name([
         *(x509.NameAttribute(NameOID.COMMON_NAME, name, _validate=False) for name in names),
@@ -104,11 +104,11 @@ def test_nor_is_one_that_has_a_second_name_or_writes_it_otherwise(names: tuple[s
     (("p2pfs-read",), Right.READ),
     (("p2pfs-store",), Right.READ | Right.STORE),
     (("p2pfs-admin",), Right.READ | Right.STORE | Right.ADMINISTER),
-    # A unit of the company's own has no say, whatever it is called.
+    # An organization's own units are ignored, whatever their names.
     (("admin",), Right.READ), (("Engineering", "p2pfs-store"), Right.READ | Right.STORE),
-    # Written as X.520 compares names.
+    # Names are compared as in X.520.
     (("P2PFS-Store ",), Right.READ | Right.STORE), (("p2pfs-store\0",), Right.READ | Right.STORE),
-    # Of several the least; an unknown one, of a newer version say, allows nothing.
+    # The least privileged of several roles applies. An unknown one, perhaps of a newer version, allows nothing.
     (("p2pfs-admin", "p2pfs-read"), Right.READ), (("p2pfs-root",), Right(0)), (("p2pfs-",), Right(0)),
     (("p2pfs-admin", "p2pfs-root"), Right(0)), (("p2pfs-admin-2",), Right(0)),
 ])
@@ -133,7 +133,7 @@ def test_whoever_has_a_role_is_no_member(names: tuple[str, ...]) -> None:
     ((Use.ANY_EXTENDED_KEY_USAGE,), "member"), ((Use.CLIENT_AUTH,), "client"), ((Use.CODE_SIGNING,), "client"),
 ])
 def test_who_may_not_listen_is_no_member(uses: tuple[x509.ObjectIdentifier, ...], kind: str) -> None:
-    """Whoever gives alice a certificate for clients, and forgets her role, does not make her a node."""
+    """A client certificate that was issued without a role must not make its holder a member."""
     party = peer(certificate(("alice",), uses=uses))
     assert (party.kind, party.rights) == (kind, rights.OF_MEMBER if kind == "member" else Right.READ)
 
@@ -164,7 +164,7 @@ def test_what_p2pfs_issues_is_understood(tmp_path: Path) -> None:
 def test_who_listens_with_a_clients_certificate_is_refused(
     tmp_path: Path, names: tuple[str, ...], units: tuple[str, ...], is_node: bool
 ) -> None:
-    """By everybody who connects, and though TLS takes it, since the authority did not say what it is for."""
+    """The caller refuses it even though TLS accepts it, since the certificate has no extended key usage."""
     listener = material(tmp_path / "listener", SECRET)
     key = certificates.load_key(Path(listener.key).read_bytes())
     yesterday = datetime.datetime.now(datetime.UTC) - datetime.timedelta(hours=12)
@@ -182,7 +182,7 @@ def test_who_listens_with_a_clients_certificate_is_refused(
 
 
 def test_a_node_does_not_start_with_a_clients_certificate(tmp_path: Path) -> None:
-    """Nobody would take it for a node; the message says what a node needs."""
+    """No peer would accept it as a node. The message says what a node needs."""
     files = material(tmp_path / "alice", SECRET, role="admin").files
     words = [f"cluster.tls_{name}={file}" for name, file in zip(("ca", "cert", "key"), files, strict=True)]
     with pytest.raises(errors.ConfigError, match="is a client's certificate; a node needs one without"):

@@ -41,7 +41,7 @@ def short_pair(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple
 
 @contextlib.contextmanager
 def raw_pair(limits: Limits | None = None) -> Iterator[tuple[socket.socket, Stream]]:
-    """A socket to write to by hand, and the stream at its other end."""
+    """Yield a raw socket and the stream at its other end."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         raw = socket.create_connection(listener.getsockname(), timeout=WAIT_S)
         sock, _ = listener.accept()
@@ -49,7 +49,7 @@ def raw_pair(limits: Limits | None = None) -> Iterator[tuple[socket.socket, Stre
         yield raw, stream
 
 
-# --- what is sent arrives ----------------------------------------------------------------------------
+# --- delivery ----------------------------------------------------------------------------------------
 
 def test_lines_and_bodies_arrive_in_order(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
@@ -103,7 +103,7 @@ def test_both_directions_at_once_by_tls(tmp_path: Path) -> None:
             task.result()
 
 
-# --- what is wrong has its error ---------------------------------------------------------------------
+# --- errors ------------------------------------------------------------------------------------------
 
 def test_the_end_between_lines_is_no_error(pair: tuple[Stream, Stream]) -> None:
     left, right = pair
@@ -164,7 +164,7 @@ def test_silence_ends_by_the_deadline(short_pair: tuple[Stream, Stream]) -> None
         left.read_line(1000.0)
     right.send(b" line\n abc")
     assert left.read_line(WAIT_S) == b"half a line\n"
-    # What came behind the line before is the begin of this one already.
+    # The bytes after the previous line have already started this one.
     with pytest.raises(errors.DeadlinePassed, match=r"a line within 0\.2 s"):
         left.read_line(1000.0)
     with pytest.raises(errors.DeadlinePassed, match="body of 5 bytes"):
@@ -238,7 +238,7 @@ def test_an_answer_is_waited_for_from_when_the_question_was_taken(monkeypatch: p
     with raw_pair(SHORT._replace(taking_s=WAIT_S)) as (raw, stream):
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 * 1024)
         stream._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024 * 1024)
-        stream.send(b"A\r\n", bytes(512 * 1024))  # which the kernel keeps for us
+        stream.send(b"A\r\n", bytes(512 * 1024))  # stays in the kernel's send buffer
         begun = time.monotonic()
 
         def answer() -> None:
@@ -257,9 +257,9 @@ def test_a_host_that_took_the_question_is_told_from_one_that_is_silent() -> None
     with raw_pair() as (raw, stream):
         raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         stream.send(b"A\r\n")
-        stream.await_taken(0.01)  # nobody read it, and its host has it
+        stream.await_taken(0.01)  # unread, but acknowledged by TCP
         stream._sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1024 * 1024)
-        stream.send(bytes(256 * 1024))  # more than fits there: the rest is on its way
+        stream.send(bytes(256 * 1024))  # exceeds the receive buffer, so the rest is unacknowledged
         with pytest.raises(errors.DeadlinePassed):
             stream.await_taken(0.01)
         raw.sendall(b"OK\r\n")
@@ -273,7 +273,7 @@ def test_who_takes_what_we_say_and_says_nothing_is_given_up() -> None:
                 while True:
                     stream.send(b"PART 0\r\n")
                     raw.recv(100)
-                    time.sleep(0.01)  # greenlets take turns only where they wait
+                    time.sleep(0.01)  # greenlets switch only when they wait
 
         task = Task(talk)
         begun = time.monotonic()
