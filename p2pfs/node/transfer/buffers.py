@@ -36,7 +36,7 @@ Check = Callable[[], None]
 
 
 class Buffers:
-    """A source of buffers: a pool, or one party's portion of it."""
+    """A source of buffers: a pool, or one client's or peer's share of it."""
 
     def take(self, wait_s: float = 60.0, check: Check = lambda: None) -> memoryview:
         """Take a buffer, to be returned with `give`. Raises Busy if none becomes free within `wait_s`.
@@ -126,7 +126,7 @@ class BufferPool(Turns):
         """Called on the hub with the portion or pool that a caller is waiting for. Must not block."""
 
     def of(self, whose: str | None) -> Buffers:
-        """Return one party's portion: at most half the pool, across all its connections. None means no limit."""
+        """Return one client's or peer's share: at most half the pool over all its connections. None is unlimited."""
         if whose is None:
             return self
         portion = self._portions.get(whose)
@@ -162,7 +162,7 @@ class BufferPool(Turns):
 
 
 class Portion(Turns):
-    """One party's share of a pool. A party at its limit waits until it has returned a buffer."""
+    """One client's or peer's share of a pool. A caller at its limit waits until it has returned a buffer."""
 
     def __init__(self, pool: BufferPool, most: int) -> None:
         super().__init__(most)

@@ -1,4 +1,4 @@
-"""What the state machine of test_collection_machine works on: three nodes that last, and files that share blocks."""
+"""Fixtures for test_collection_machine: a reusable three-node cluster, and files that share blocks."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from p2pfs import Client
 
 KIB = 1024
 TILE_BYTES = 256 * KIB
-"""One leaf each."""
+"""Each tile is exactly one leaf."""
 GRACE_S = 2.0
 COPIES = 2
 
 FILES = {"leaf": "", "ab": "xab", "ac": "ayc", "bca": "bcaz"}
-"""Files by name, and the tiles that they begin with: they share some, and each has one for itself."""
+"""The tiles that each file begins with. The files share some tiles, and each of these also has one of its own."""
 FOLDERS = {"folder": ("leaf", "ab"), "other": ("ac", "ab", "bca")}
 
 
@@ -26,12 +26,12 @@ def tile_of(salt: str, tile: str) -> bytes:
 
 
 def bytes_of(salt: str, name: str) -> bytes:
-    """The content of a file; other bytes for each salt."""
+    """Return the content of a file, which differs for each salt."""
     return b"".join(tile_of(salt, tile) for tile in FILES[name]) + random.Random(f"{salt} {name}").randbytes(1000)
 
 
 def write_content(folder: Path, salt: str) -> dict[str, Path]:
-    """All that a machine may store, by name."""
+    """Write all files and directories that the state machine may store, and return their paths by name."""
     paths = {name: folder / name for name in (*FILES, *FOLDERS)}
     for name in FILES:
         paths[name].write_bytes(bytes_of(salt, name))
@@ -43,7 +43,7 @@ def write_content(folder: Path, salt: str) -> dict[str, Path]:
 
 
 class Bench:
-    """The cluster, which the examples share as long as none fails: nodes take long to start."""
+    """A cluster that the examples share until one of them fails, because nodes are slow to start."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -51,34 +51,34 @@ class Bench:
         self._examples = 0
 
     def cluster(self) -> Cluster:
-        """Three nodes that run."""
+        """Return the three-node cluster, starting it if necessary."""
         if self._cluster is None:
             self._cluster = Cluster(
                 self.new_folder(), 3, cluster__replicas=str(COPIES), cluster__write_quorum=str(COPIES),
                 storage__chunker="fixed-256KiB", storage__gc_grace=f"{GRACE_S:g}s",
                 repair__sync_interval="200ms", repair__out_after="1h",
             )
-            # One collects all the time; on the others blocks that nobody wants grow old.
+            # One node collects garbage continuously; on the others, unreferenced blocks age.
             self._cluster[0].options["repair.audit_interval"] = "1s"
             self._cluster.start()
         return self._cluster
 
     def new_folder(self) -> Path:
-        """One that nobody else has."""
+        """Create a directory that no other example uses."""
         self._examples += 1
         folder = self._folder / str(self._examples)
         folder.mkdir()
         return folder
 
     def close(self) -> None:
-        """End the nodes; the next example begins with new ones."""
+        """Stop the nodes. The next example starts new ones."""
         if self._cluster is not None:
             self._cluster.close()
             self._cluster = None
 
 
 class Source(io.RawIOBase):
-    """A file whose reader is made to do something else once, before the last 1000 bytes of it."""
+    """A file object that calls `meanwhile` before it returns its last 1000 bytes."""
 
     def __init__(self, data: bytes, meanwhile: Callable[[], None]) -> None:
         self._data = io.BytesIO(data)
@@ -100,7 +100,7 @@ def client(node: Node) -> Client:
 
 
 def contents(path: Path) -> dict[str, bytes]:
-    """Files below a path by their names in it; a file itself has none."""
+    """Return the contents of the files below a path, by relative name. A single file has the empty name."""
     if path.is_file():
         return {"": path.read_bytes()}
     return {str(file.relative_to(path)): file.read_bytes() for file in path.rglob("*") if file.is_file()}

@@ -1,4 +1,4 @@
-"""What the tests of upkeep look at: the disks of nodes, and what placement says should be on them."""
+"""Helpers for the repair tests: what is on the nodes' disks, and what placement says should be there."""
 
 from __future__ import annotations
 
@@ -19,31 +19,31 @@ MIB = 1024 * 1024
 
 
 def make_file(path: Path, size: int) -> Path:
-    """Random bytes, so that nothing is stored already."""
+    """Write a file of random bytes, so that none of its blocks is stored already."""
     path.write_bytes(random.randbytes(size))
     return path
 
 
 def store(node: Node, path: Path) -> CID:
-    """Store in small leaves, many of them: shares of few come out too uneven to be measured."""
+    """Store a file in many small leaves. With few leaves, the nodes' shares are too uneven to measure."""
     with Client(str(node.control)) as client:
         return client.store(path, chunker="fixed-256KiB").cid
 
 
 def content(node: Node, cid: CID) -> bytes:
-    """A stored file, read through a node."""
+    """Read a stored file through a node."""
     with Client(str(node.control)) as client:
         return b"".join(client.read(cid))
 
 
 def disks(nodes: Iterable[Node], truth: Truth | None = None) -> list[Disk]:
-    """A census of what these nodes hold."""
+    """Return a census of the blocks on these nodes' disks."""
     look = truth or Truth()
     return [look.disk(node.data_dir) for node in nodes]
 
 
 def below(found: Sequence[Disk], roots: Iterable[CID], copies: int) -> int:
-    """Blocks with fewer copies on these disks than wanted: leaves `copies`, branches one on each."""
+    """Count the under-replicated blocks. A leaf needs `copies` replicas, and a branch one on every disk."""
     try:
         return sum(count_root(found, root).below(copies, len(found)) for root in roots)
     except errors.Malformed:  # the root itself is on no disk
@@ -51,12 +51,12 @@ def below(found: Sequence[Disk], roots: Iterable[CID], copies: int) -> int:
 
 
 def above(found: Sequence[Disk], roots: Iterable[CID], copies: int) -> int:
-    """Leaves with more copies on these disks than wanted."""
+    """Count the leaves that have more than `copies` replicas on these disks."""
     return sum(count > copies for root in roots for count in count_root(found, root).leaves.values())
 
 
 def leaves(found: Sequence[Disk], roots: Iterable[CID]) -> dict[Multihash, int]:
-    """Every leaf below the roots, and its size."""
+    """Return the size of every leaf below the roots."""
     sizes: dict[Multihash, int] = {}
     for root in roots:
         for leaf in count_root(found, root).leaves:
@@ -65,7 +65,7 @@ def leaves(found: Sequence[Disk], roots: Iterable[CID]) -> dict[Multihash, int]:
 
 
 def _size(block: Multihash, found: Sequence[Disk]) -> int:
-    """Of the copies that were seen, one may have been given up since: it is surplus where another node has its own."""
+    """Return a block's size from any remaining replica: a surplus one may have been dropped since the census."""
     for disk in found:
         if block in disk.blocks:
             with contextlib.suppress(FileNotFoundError):
@@ -74,38 +74,38 @@ def _size(block: Multihash, found: Sequence[Disk]) -> int:
 
 
 def branches(found: Sequence[Disk], roots: Iterable[CID]) -> set[Multihash]:
-    """Every branch below the roots."""
+    """Return every branch below the roots."""
     return {branch for root in roots for branch in count_root(found, root).branches}
 
 
 def peers(node: Node) -> list[Peer]:
-    """The members that a node knows. By a client here: a process of the CLI takes long on a busy machine."""
+    """Return the members that a node knows. Uses the client library, because the CLI starts slowly under load."""
     with Client(str(node.control)) as client:
         return client.peers()
 
 
 def state(node: Node, other: Node) -> str:
-    """How a node sees another; empty when it does not know it."""
+    """Return the state of `other` as `node` sees it, or "" if it is unknown there."""
     return next((row.state for row in peers(node) if row.name == other.name), "")
 
 
 def id_of(node: Node, other: Node) -> str:
-    """The id of a member that a node knows."""
+    """Return the ID of `other` from the membership table of `node`."""
     return next(row.id for row in peers(node) if row.name == other.name)
 
 
 def placement(rows: Iterable[Peer]) -> Placement:
-    """Who owns what, among these members."""
+    """Return the block placement for these members."""
     return Placement(Candidate(row.id, row.capacity, row.zone) for row in rows)
 
 
 def share(blocks: Iterable[Multihash], owners: Placement, id: str, copies: int) -> set[Multihash]:
-    """Those of the leaves that a member should hold."""
+    """Return the leaves that this member should hold."""
     return {block for block in blocks if id in owners.owners(shard_of(block), copies)}
 
 
 def requests(node: Node, verb: str) -> int:
-    """Requests of that verb that a node has answered since its start."""
+    """Return the number of requests with this verb that a node has answered since it started."""
     with Client(str(node.control)) as client:
         lines = client.metrics().splitlines()
     return sum(
@@ -115,12 +115,12 @@ def requests(node: Node, verb: str) -> int:
 
 
 def total(nodes: Iterable[Node], metric: str) -> int:
-    """A metric, added up over nodes."""
+    """Sum a metric over the nodes."""
     return int(sum(node.metric(metric) for node in nodes))
 
 
 def is_at_rest(node: Node) -> bool:
-    """The node's audit has seen all changes, and neither lacks a block nor has one too many or too few copies of."""
+    """Report whether the node's audit is current and idle, and finds no missing or under-replicated block."""
     with Client(str(node.control)) as client:
         status = client.status()
     audit, health = status.audit, status.health

@@ -1,4 +1,4 @@
-"""A member of a real cluster inside the test: it has the secret, speaks TLS and the protocol, and does as told."""
+"""A scriptable in-process member of a real cluster. It has the secret, and speaks TLS and the wire protocol."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Behaviour = Callable[["FakeMember", Session, Line], None]
 
 
 class FakeMember:
-    """An honest member, as long as `does` does not say otherwise for a verb. Its blocks are in memory."""
+    """A member that keeps its blocks in memory, and behaves correctly unless `does` overrides a verb."""
 
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -41,7 +41,7 @@ class FakeMember:
         """Requests so far, by verb."""
         self.blocks: dict[Multihash, bytes] = {}
         self.over = threading.Event()
-        """Whoever stalls waits for this."""
+        """Set on exit; stalling handlers wait for it."""
 
     def __enter__(self) -> FakeMember:
         material = sockets.material(self._folder, self._secret)
@@ -68,29 +68,29 @@ class FakeMember:
 
     def _handler(self, verb: str) -> Callable[[Session, Line], None]:
         def handle(session: Session, line: Line) -> None:
-            asked = "GET" if verb == "TAKE" else verb  # what it does for the one it does for the other
+            asked = "GET" if verb == "TAKE" else verb  # TAKE shares the behaviour and the counter of GET
             self.asked[asked] += 1
             self.does.get(asked, _HONEST[asked])(self, session, line)
 
         return handle
 
     def hear(self, body: bytes) -> None:
-        """Object when others hold it for suspect or dead: on a busy machine it is late at times."""
+        """Refute reports that it is suspect or dead, since it sometimes responds late on a busy machine."""
         for row in news_from_wire(wire.parse_json(body, dict))[1]:
             if row.id == self.member.id and row.state != "alive" and row.incarnation >= self.member.incarnation:
                 self.member = self.member._replace(incarnation=row.incarnation + 1)
 
     def news(self) -> bytes:
-        """What it says about the cluster: that it lives."""
+        """Return its gossip message, which only says that it is alive."""
         return wire.dump_json(news_to_wire(self.member, []))
 
 
 def stream_of(session: Session) -> Stream:
-    """The connection below, to do what no handler may."""
+    """Return the session's underlying stream, for violating the protocol."""
     return session._stream
 
 
-# --- an honest member ----------------------------------------------------------------------------------
+# --- correct behaviour ---------------------------------------------------------------------------------
 
 def _hello(fake: FakeMember, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
@@ -155,7 +155,7 @@ def _text(data: bytes) -> Behaviour:
 
 
 def _bucket(fake: FakeMember, session: Session, line: Line) -> None:
-    """It has none of those records, and no other ones."""
+    """Respond that it has none of the caller's records, and no others."""
     session.reply(session.body())
 
 
@@ -169,28 +169,28 @@ _HONEST: dict[str, Behaviour] = {
 }
 
 
-# --- what else it may do -------------------------------------------------------------------------------
+# --- faulty behaviour ----------------------------------------------------------------------------------
 
 def refuse(fake: FakeMember, session: Session, line: Line) -> None:
-    """That block is not here."""
+    """Respond with NOT_FOUND."""
     session.has_replied = True
     stream_of(session).send(b"ERR NOT_FOUND it is not here\r\n")
 
 
 def stall(fake: FakeMember, session: Session, line: Line) -> None:
-    """Take the request, and never answer."""
+    """Read the request, and never respond."""
     session.body()
     fake.over.wait()
 
 
 def stall_in_body(fake: FakeMember, session: Session, line: Line) -> None:
-    """Begin to answer GET, and stop in the middle."""
+    """Send half of the response to GET, then stall."""
     _begin(fake, session, line)
     fake.over.wait()
 
 
 def close_in_body(fake: FakeMember, session: Session, line: Line) -> None:
-    """Begin to answer GET, and hang up."""
+    """Send half of the response to GET, then close the connection."""
     _begin(fake, session, line)
     stream_of(session).close()
 
@@ -219,24 +219,24 @@ def wrong_small_bytes(fake: FakeMember, session: Session, line: Line) -> None:
 
 
 def garbage(fake: FakeMember, session: Session, line: Line) -> None:
-    """Answer with lines of no protocol."""
+    """Respond with lines that are not valid in the protocol."""
     session.body()
     session.has_replied = True
     stream_of(session).send(b"\xff\x00 HTTP/1.1 418 teapot\r\n" * 40)
 
 
 def claim(fake: FakeMember, session: Session, line: Line) -> None:
-    """Answer HAVE: everything is here."""
+    """Respond to HAVE that it has every block."""
     session.reply(b"1" * len(session.body().split(b"\n")))
 
 
 def pretend_small(fake: FakeMember, session: Session, line: Line) -> None:
-    """Answer PUTS: all were here already; and keep none."""
+    """Respond to PUTS that it already had all blocks, and store none."""
     session.reply(b"\n".join(b"old" for _ in block_batch.unpack(memoryview(session.body()))))
 
 
 def pretend(fake: FakeMember, session: Session, line: Line) -> None:
-    """Answer PUT: it was here already; and keep nothing."""
+    """Respond to PUT that it already had the block, and do not store it."""
     data = bytearray(line.length)
     session.body_into(memoryview(data))
     session.reply(b"old")

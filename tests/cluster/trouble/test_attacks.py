@@ -1,6 +1,6 @@
-"""A node that strangers and members attack: others are served, limits hold, and nothing of it stays behind.
+"""A node under attack by unauthenticated clients or members keeps serving, enforces its limits and leaks nothing.
 
-How much slower others are is `python -m devtools.bench attack`.
+`python -m devtools.bench attack` measures the slowdown for other clients.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.cluster.trouble.fake_member import FakeMember
 
 MIB = 1024 * 1024
 MEMORY = 200 * MIB
-"""No node comes to more, whatever is sent to it."""
+"""No node may exceed this, whatever it is sent."""
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,7 @@ def descriptors(node: Node) -> int:
 
 
 def greenlets(node: Node) -> int:
-    """How many there are, by what the node logs when it is asked what it does."""
+    """Count the node's greenlets in the dump that it logs on SIGUSR1."""
     known = len(node.log())
     node.signal(signal.SIGUSR1)
     wait_until(lambda: '<Greenlet "connections/accept-tcp"' in node.log()[known:], 60, "it says what it does")
@@ -59,7 +59,7 @@ def refused(node: Node, why: str) -> float:
 
 
 def work(cluster: Cluster, folder: Path, turn: int) -> None:
-    """What a user does, at the node that is attacked and at another one."""
+    """Store a file at the attacked node, and read it back there and at another node."""
     path, back = folder / f"f{turn}", folder / f"back{turn}"
     path.write_bytes(random.randbytes(2 * MIB))
     receipt = cluster[0].json("store", str(path))[0]

@@ -1,4 +1,4 @@
-"""Real nodes that lose their catalog: it comes back, from the others and from the journal, and nothing is lost."""
+"""Nodes that lose their catalog rebuild it from their peers or from the journal, without losing pins."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 
 
 def store(node: Node, folder: Path, name: str) -> Path:
-    """A small file of that name, stored."""
+    """Create and store a small file with this name."""
     path = folder / name
     path.write_bytes(random.randbytes(100_000))
     node.cli("store", str(path))
@@ -29,7 +29,7 @@ def remove(database: Path) -> None:
 
 
 def spoil(database: Path) -> None:
-    """Garbage over all but the first page and the last one, and no log that could mend it."""
+    """Overwrite all pages but the first and last with garbage, and delete the log that could repair them."""
     for log in database.parent.glob(database.name + "-*"):
         log.unlink()
     size = max(database.stat().st_size, 8 * 4096)

@@ -1,4 +1,4 @@
-"""Some seconds of `make chaos` with one seed, on loopback; and that its plan depends on the seed alone."""
+"""Runs a few seconds of `make chaos` on loopback with a fixed seed, and checks how its fault plan is generated."""
 
 from __future__ import annotations
 

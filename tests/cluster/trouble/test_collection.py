@@ -1,4 +1,4 @@
-"""Collection on real nodes: what it takes, what it says it would take, and each thing that holds it up."""
+"""Garbage collection on real nodes: what it deletes, what a dry run reports, and each condition that pauses it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from p2pfs.core.ipld.multihash import Multihash, digest_of
 KIB = 1024
 HOUR_S = 3600
 GRACE_S = 24 * HOUR_S
-"""Unless a test says otherwise."""
+"""The grace period, unless a test overrides it."""
 OPTIONS = {
     "cluster__replicas": "2", "cluster__write_quorum": "2", "storage__chunker": "fixed-256KiB",
     "repair__sync_interval": "200ms", "repair__out_after": "1h",
@@ -32,13 +32,13 @@ OPTIONS = {
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Three nodes, two copies, a grace of a day; shared, and all nodes run after each test."""
+    """A shared cluster of three nodes with two replicas and a day of grace. Each test must leave all nodes running."""
     with Cluster(tmp_path_factory.mktemp("collection"), 3, **OPTIONS) as nodes:
         yield nodes
 
 
 def store(node: Node, folder: Path, name: str, size: int = 700 * KIB) -> Path:
-    """A file of three leaves, stored under its name."""
+    """Create and store a file with this name, of three leaves by default."""
     path = folder / name
     path.write_bytes(random.randbytes(size))
     node.cli("store", str(path))
@@ -50,7 +50,7 @@ def disk(node: Node) -> dict[Multihash, Path]:
 
 
 def plant(node: Node, count: int) -> dict[str, int]:
-    """Blocks that no pin ever wanted, twice as old as the grace: what remains of stores that failed. Size by name."""
+    """Add unpinned blocks twice as old as the grace period, as failed stores leave. Returns their sizes by name."""
     planted = {}
     for number in range(count):
         data = random.randbytes(1000 + number)
@@ -75,14 +75,14 @@ def planted_here(node: Node, planted: dict[str, int]) -> set[str]:
 
 
 def gc(node: Node, *options: str) -> tuple[int, dict[str, Any]]:
-    """Its exit code, and what it says."""
+    """Run `gc`, and return its exit code and report."""
     done = node.cli("--json", "gc", *options, check=False)
     said: dict[str, Any] = json.loads(done.stdout)
     return done.returncode, said
 
 
 def wait_first_audit(cluster: Cluster) -> None:
-    """Nobody has the pass before him that each node makes by itself at its start."""
+    """Wait until every node has finished the audit pass that it runs at startup."""
     for node in cluster:
         with Client(str(node.control)) as client:
             wait_until(lambda client=client: client.status().audit.last_end is not None, 60, "the first audit")
@@ -99,7 +99,7 @@ def test_what_was_removed_is_kept_for_the_grace_and_restored_by_another_node(clu
     path = store(a, tmp_path, "kept")
     before = [disk(node) for node in cluster]
     for blocks in before:
-        make_old(*blocks.values())  # the age of the blocks is no protection: the removed pin is
+        make_old(*blocks.values())  # so that only the tombstone protects the blocks, and not their age
     a.cli("rm", "kept")
     for node in cluster:
         code, said = gc(node)
@@ -133,7 +133,7 @@ def test_a_branch_that_nobody_has_holds_it_up_everywhere_until_it_is_back(cluste
     broken, whole = store(a, tmp_path, "broken"), store(b, tmp_path, "whole")
     cid = CID.parse(a.json("stat", "broken")[0]["cid"])
     for node in cluster:
-        # Whatever a node remembers of the branch is gone with the process.
+        # Stopping the node also drops its cached copy of the branch.
         assert node.stop() == 0
         (node.data_dir / "blocks" / digest_of(cid.multihash).hex()[:3] / digest_of(cid.multihash).hex()).unlink()
         make_old(*disk(node).values())
@@ -148,7 +148,8 @@ def test_a_branch_that_nobody_has_holds_it_up_everywhere_until_it_is_back(cluste
         assert (code, said["collected_blocks"]) == (1, 0)
         assert str(cid) in said["held_up"]
         assert gc(node, "--dry-run")[0] == 0
-    assert [disk(node).keys() for node in cluster] == before  # neither these blocks, nor what lies below that branch
+    # nothing was deleted, not even the leaves below the lost branch
+    assert [disk(node).keys() for node in cluster] == before
     assert str(cid) in a.json("status", check=False)[0]["audit"]["unreadable"]
     assert_equal(c, whole)
     receipt = c.json("store", str(broken))[0]
@@ -165,7 +166,7 @@ def test_a_member_that_is_away_holds_it_up_until_it_is_forgotten(tmp_path: Path)
         wait_first_audit(cluster)
         planted = plant(a, 3)
         c.kill()
-        code, said = gc(a)  # nobody has noticed yet
+        code, said = gc(a)  # the failure has not been detected yet
         assert (code, said["collected_blocks"]) == (1, 0)
         assert "node-c" in said["held_up"]
         wait_until(lambda: a.states()["node-c"] == "dead", 60, "it counts as dead")
@@ -213,7 +214,7 @@ def test_a_node_without_room_for_a_pin_keeps_its_blocks_and_says_so_everywhere(t
 
 
 def test_what_a_restore_or_a_partial_car_finds_in_one_copy_has_two_when_it_is_acknowledged(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 2, **OPTIONS, repair__rate="64KiB") as cluster:  # the repair would take 4 s for each leaf
+    with Cluster(tmp_path, 2, **OPTIONS, repair__rate="64KiB") as cluster:  # repair would take 4 s for each leaf
         a, b = cluster
         path = store(a, tmp_path, "thin", 4 * 256 * KIB)
         root = CID.parse(a.json("stat", "thin")[0]["cid"])
@@ -240,12 +241,12 @@ def test_what_a_restore_or_a_partial_car_finds_in_one_copy_has_two_when_it_is_ac
         take_away_one_copy_each()
         b.kill()
         done = a.cli("restore", "thin", check=False)
-        assert done.returncode == 3  # half of it was on the other one only
+        assert done.returncode == 3  # half of the leaves were only on the killed node
         assert "missing" in done.stderr
 
 
 def leave_branches_only(whole: Path, part: Path) -> None:
-    """A CAR without the leaves of another one."""
+    """Copy a CAR file without its leaves."""
     with whole.open("rb") as source, part.open("wb") as target:
         reader = car.CarReader(source.read)
         target.write(car.header(reader.roots))
@@ -298,7 +299,7 @@ def test_a_catalog_begun_anew_on_a_cluster_of_one_collects_nothing_until_it_is_p
         assert (code, said["collected_blocks"]) == (1, 0)
         assert "catalog" in said["held_up"]
         a.kill()
-        a.start()  # it knows that after a restart, too
+        a.start()  # the loss must be remembered across a restart
         assert gc(a)[0] == 1
         assert disk(a).keys() == before.keys()
         assert a.stop() == 0

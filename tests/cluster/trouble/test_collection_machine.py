@@ -1,9 +1,9 @@
-"""Collection that cannot eat live data: a state machine over three real nodes, which crash and come back.
+"""A state machine over three real nodes, which checks that garbage collection never deletes live data.
 
-It mixes stores (of blocks that were unwanted for long, too), gets, rm, restore, import, collection, audits, drains,
-kill -9 (of nodes that collect, too), lost catalogs and restarts. After each step: what was acknowledged and not removed
-is readable and equal, from every node that runs. At the end: the disks hold every live block as often as wanted, and
-nothing else.
+It mixes stores (including of long-unreferenced blocks), gets, rm, restore, import, GC, audits, drains, kill -9
+(including during GC), lost catalogs and restarts. After each step, everything acknowledged and not removed must read
+back correctly from every running node. At the end, the disks must hold exactly the required replicas of every live
+block, and nothing else.
 """
 
 from __future__ import annotations
@@ -51,30 +51,30 @@ from tests.cluster.trouble.collection_bench import (
 )
 
 PATIENCE_S = 60.0
-"""For what has to come by itself."""
+"""Timeout for conditions that the cluster must reach on its own."""
 SEED = "P2PFS_TEST_SEED"
-"""Environment variable with the seed of the long form, to run it again."""
+"""Environment variable that sets the seed of the slow test, to reproduce a run."""
 
 
 @dataclass
 class Pin:
-    """What the model knows of a name that was stored once."""
+    """The model's state for a name that has been stored."""
 
     cid: CID
     content: str
     is_live: bool
     removed_at: float = 0.0
-    """When its removal was asked for, by the monotonic clock."""
+    """When its removal was requested, on the monotonic clock."""
 
 
 CONTENT = st.sampled_from([*FILES, *FOLDERS])
 ALIAS = st.sampled_from(["x", "y"])
 NUMBER = st.integers(0, 11)
-"""Of a node or a pin, modulo how many there are."""
+"""Selects a node or a pin, modulo their number."""
 
 
 class Machine(RuleBasedStateMachine):
-    """Pins by name, and three nodes of which one may be down."""
+    """Models the pins by name on three nodes, of which one may be down."""
 
     bench: ClassVar[Bench]
 
@@ -92,7 +92,7 @@ class Machine(RuleBasedStateMachine):
 
     @contextlib.contextmanager
     def acting(self) -> Iterator[None]:
-        """What fails within leaves a cluster of which nothing is known."""
+        """Discard the cluster if the body fails, because its state is then unknown."""
         try:
             yield
         except BaseException:
@@ -116,7 +116,7 @@ class Machine(RuleBasedStateMachine):
     def has_removed(self) -> bool:
         return any(not pin.is_live for pin in self.pins.values())
 
-    # --- what users do -------------------------------------------------------------------------------
+    # --- user operations -----------------------------------------------------------------------------
 
     @rule(content=CONTENT, alias=ALIAS, number=NUMBER)
     def store(self, content: str, alias: str, number: int) -> None:
@@ -127,7 +127,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(content=st.sampled_from(["ab", "ac", "bca"]), alias=ALIAS, number=NUMBER)
     def store_while_all_collect(self, content: str, alias: str, number: int) -> None:
-        """The tiles are stored, and all nodes collect before the end comes, and with it the pin."""
+        """Run GC on all nodes after the tiles are stored, but before the store ends and creates its pin."""
         with self.acting():
             stored = self.store_in_two_halves(content, alias, self.node(number), self.collect_everywhere)
             assert stored.replicas >= COPIES
@@ -136,7 +136,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(lambda self: self.down is None)
     @rule(content=st.sampled_from(["ab", "ac", "bca"]), alias=ALIAS, number=NUMBER, distance=st.integers(1, 2))
     def store_while_another_node_dies(self, content: str, alias: str, number: int, distance: int) -> None:
-        """With the tiles on its disk; a store that is not acknowledged is not promised."""
+        """Kill another node once the tiles are stored. The store may fail, and then guarantees nothing."""
         victim = self.cluster[(number + distance) % 3]
 
         def meanwhile() -> None:
@@ -147,7 +147,7 @@ class Machine(RuleBasedStateMachine):
             self.note(self.store_in_two_halves(content, alias, self.cluster[number % 3], meanwhile), content)
 
     def store_in_two_halves(self, content: str, alias: str, node: Node, meanwhile: Callable[[], None]) -> Stored:
-        """The tiles first; once they are placed, `meanwhile`; then the rest."""
+        """Send the tiles, call `meanwhile` once they are on disk, and then send the rest."""
         tiles = [hashlib.sha256(tile_of(self.salt, tile)).hexdigest() for tile in FILES[content]]
 
         def are_placed() -> bool:
@@ -165,7 +165,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(has_removed)
     @rule(pick=NUMBER, number=NUMBER)
     def store_again_what_is_about_to_be_collected(self, pick: int, number: int) -> None:
-        """Blocks that were unwanted for long, and that the store need not send."""
+        """Store blocks that have been unreferenced for longer than the grace period, and so need not be sent."""
         pin = self.pins[self.name_of(pick, is_live=False)]
         end = pin.removed_at + 1.1 * GRACE_S
         wait_until(lambda: time.monotonic() > end, PATIENCE_S, "the grace is over")
@@ -204,7 +204,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(has_removed)
     @rule(pick=NUMBER, number=NUMBER)
     def restore(self, pick: int, number: int) -> None:
-        """Within the grace it works; later it may, and then that counts."""
+        """A restore must succeed within the grace period. Later it may succeed, and the pin is then live again."""
         name = self.name_of(pick, is_live=False)
         with self.acting(), client(self.node(number)) as user:
             pin = self.pins[name]
@@ -217,7 +217,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(has_live)
     @rule(pick=NUMBER, number=NUMBER, other=NUMBER)
     def rm_by_mistake(self, pick: int, number: int, other: int) -> None:
-        """All collect before it is noticed, and still it can be undone, on any node."""
+        """A removal can be undone on any node, even after all nodes have run GC."""
         name = self.name_of(pick, is_live=True)
         with self.acting():
             begin = time.monotonic()
@@ -235,7 +235,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(has_live)
     @rule(pick=NUMBER, number=NUMBER, other=NUMBER)
     def rm_and_import(self, pick: int, number: int, other: int) -> None:
-        """All collect before it comes back, with whatever is left of it in the nodes."""
+        """Export and remove a pin, run GC on all nodes, and import it over whatever blocks remain."""
         name = self.name_of(pick, is_live=True)
         archive = self.paths["leaf"].parent / f"{time.monotonic_ns()}.car"
         with self.acting():
@@ -247,7 +247,7 @@ class Machine(RuleBasedStateMachine):
                 assert user.import_car(archive, name=name).replicas >= COPIES
             self.is_old = False
 
-    # --- what operators do, and what happens to nodes ------------------------------------------------
+    # --- operator actions and node failures ----------------------------------------------------------
 
     @rule(number=NUMBER, dry_run=st.booleans())
     def gc(self, number: int, dry_run: bool) -> None:
@@ -266,7 +266,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(lambda self: not self.is_old)
     @rule()
     def grow_old(self) -> None:
-        """All that is stored by now becomes older than the grace, as far as nobody renews it."""
+        """Wait until all blocks stored so far are older than the grace period, unless they are renewed."""
         self.is_old = True
         end = time.monotonic() + GRACE_S
         wait_until(lambda: time.monotonic() > end, PATIENCE_S, "the grace is over")
@@ -295,13 +295,13 @@ class Machine(RuleBasedStateMachine):
     @precondition(lambda self: self.down is None)
     @rule(number=NUMBER)
     def drain_for_a_while(self, number: int) -> None:
-        """What it held is on its way to the others, and all collect, before it takes its shards back."""
+        """Start a drain, run GC on all nodes while the blocks are moving, and cancel the drain."""
         with self.acting(), client(self.node(number)) as user:
             user.drain()
             self.collect_everywhere()
             user.drain(cancel=True)
             told = next(row.incarnation for row in user.peers() if row.self)
-            for node in self.cluster:  # the next one drains when all know that this one does not
+            for node in self.cluster:  # another drain may start only once all nodes know of the cancellation
                 wait_until(lambda node=node: told in self.incarnations(node), PATIENCE_S, f"{node.name} knows")
 
     def incarnations(self, node: Node) -> list[int]:
@@ -311,7 +311,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(lambda self: self.down is not None)
     @rule(has_journal=st.booleans())
     def lose_the_catalog(self, has_journal: bool) -> None:
-        """Of the node that is down."""
+        """Delete the catalog of the node that is down."""
         assert self.down is not None
         for part in self.down.data_dir.glob("catalog.sqlite*" if has_journal else "catalog.*"):
             part.unlink()
@@ -319,7 +319,7 @@ class Machine(RuleBasedStateMachine):
     @precondition(lambda self: self.down is not None)
     @rule()
     def restart(self) -> None:
-        """It is back when it has heard what it missed: until then its users work with what it knew."""
+        """Restart the node, and wait until it has caught up: before that, its clients would see stale pins."""
         with self.acting():
             assert self.down is not None
             self.down.start()
@@ -333,7 +333,7 @@ class Machine(RuleBasedStateMachine):
         with client(node) as user:
             return {row.name for row in user.pins() if row.name.startswith(f"{self.salt}-")}
 
-    # --- what is promised ----------------------------------------------------------------------------
+    # --- invariants ----------------------------------------------------------------------------------
 
     @invariant()
     def what_is_pinned_is_readable_and_equal(self) -> None:
@@ -352,7 +352,7 @@ class Machine(RuleBasedStateMachine):
         if self.down is not None:
             self.restart()
         with self.acting():
-            # The others' catalogs are compared in a moment, and the last removal grows older than the grace.
+            # This waits for anti-entropy between the catalogs, and for the grace period of the last removal.
             wait_until(self.is_settled, PATIENCE_S, "each live block has its copies, and nothing else is on the disks")
             for node in self.cluster:
                 with client(node) as user:
@@ -363,7 +363,7 @@ class Machine(RuleBasedStateMachine):
                         user.remove(name)
 
     def is_settled(self) -> bool:
-        """After an audit and a collection of all nodes."""
+        """Audit and collect on all nodes, then report whether the disks hold exactly the required replicas."""
         for node in self.cluster:
             with client(node) as user:
                 user.audit(wait=True)
@@ -389,7 +389,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 COMMON = settings(
     database=None, phases=[Phase.generate], suppress_health_check=list(HealthCheck), print_blob=False
 )
-"""A failure is shown as it came: with real nodes and clocks there is no making it smaller."""
+"""Shrinking is disabled, because runs with real nodes and clocks are not reproducible enough for it."""
 
 
 FEW, FEW_SEED = 2, 1

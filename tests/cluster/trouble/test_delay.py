@@ -1,4 +1,4 @@
-"""A member that is far away: the way there is as long as it should be, and more blocks travel on it at once."""
+"""A member behind a high-latency link: the measured round trip includes the delay, and more blocks are in flight."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ pytestmark = [
 
 
 def connections(node: Node, address: str) -> int:
-    """How many a node has to a member, by proc(5)."""
+    """Count the node's established connections to an address, from proc(5)."""
     host, port = address.split(":")
     other = bytes(map(int, host.split(".")))[::-1].hex().upper() + f":{int(port):04X}"
     assert node.process is not None
@@ -37,7 +37,7 @@ def connections(node: Node, address: str) -> int:
 
 
 def round_trips_ms(node: Node) -> list[float]:
-    """To each other member; empty until all are known."""
+    """Return the round-trip time to each other member, or an empty list until all are known."""
     others = [row["rtt_ms"] for row in node.json("peers") if row["name"] != node.name]
     return [] if None in others else others
 

@@ -1,4 +1,4 @@
-"""CARs made by others, and by enemies, against a real node: taken whole, or refused with a clear error."""
+"""Third-party and malicious CAR files are either imported completely or rejected with a clear error."""
 
 from __future__ import annotations
 
@@ -25,30 +25,30 @@ SECONDS = 60.0
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """One node for all cases: it has to survive them."""
+    """One node is shared by all cases, and must survive them."""
     with Cluster(tmp_path_factory.mktemp("cars"), 1) as cluster:
         yield cluster[0]
 
 
 def named(*expectations: str) -> list[str]:
-    """The cases that expect one of these."""
+    """Return the names of the cases that have one of these expected results."""
     return [name for name, car in CARS.items() if car["expect"] in expectations]
 
 
 def take(node: Node, name: str) -> subprocess.CompletedProcess[str]:
-    """Import a case."""
+    """Import the CAR file of a case."""
     return node.cli("--json", "import", f"--name={name}", str(VECTORS / "public" / name), check=False, timeout=SECONDS)
 
 
 def cat(node: Node, ref: str, *options: str) -> bytes:
-    """A file's bytes."""
+    """Return the bytes of a stored file."""
     done = forkserver.run(CLI.name, f"--node={node.control}", "cat", *options, ref, env=os.environ, timeout=SECONDS)
     done.check_returncode()
     return done.stdout
 
 
 def is_alive(node: Node) -> bool:
-    """Does it still answer?"""
+    """Report whether `status` still succeeds."""
     return node.cli("status", check=False).returncode == 0
 
 
@@ -72,7 +72,7 @@ def test_what_is_right_is_taken_and_comes_out_as_it_went_in(node: Node, name: st
 
 
 def check_entry(node: Node, ref: str, entry: dict[str, Any]) -> None:
-    """One path gives what is expected of it."""
+    """Check that a path matches its expected entry."""
     found = node.json("stat", ref)[0]
     if entry.get("type"):
         assert found["type"] == entry["type"]
@@ -115,7 +115,7 @@ def test_a_root_of_more_bytes_than_a_pin_can_tell_of_is_refused(
 
 
 def test_what_is_incomplete_is_not_called_whole(tmp_path: Path) -> None:
-    # A node of its own: other cases bring the very leaf that is missing here.
+    # Use a separate node, because other cases import the leaf that must be missing here.
     with Cluster(tmp_path, 1) as cluster:
         done = take(cluster[0], "leaf-missing.car")
         assert done.returncode == 3
@@ -141,7 +141,7 @@ def test_whatever_it_is_it_ends_soon_and_the_node_lives(node: Node, name: str, t
     root = CARS[name]["root"]
     target = tmp_path / "in" / "here"
     target.parent.mkdir()
-    if name != "doubling-file.car":  # 330 TB; doubling-directory has 2^40 paths, which has to end by its own limits
+    if name != "doubling-file.car":  # that file has 330 TB; doubling-directory has 2^40 paths, and must hit a limit
         node.cli("--timeout=5s", "get", root, "-o", str(target), check=False, timeout=SECONDS)
     for verb in ("stat", "ls", "explain"):
         node.cli("--timeout=20s", verb, root, check=False, timeout=SECONDS)

@@ -1,4 +1,4 @@
-"""Disks that are full to the last byte or the last inode: a small tmpfs for each data directory (root only)."""
+"""Disks without a free byte or inode, simulated by a small tmpfs for the data directory (requires root)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="mounting a small disk
 
 @contextlib.contextmanager
 def small_disk(node: Node, options: str) -> Iterator[None]:
-    """The node's data directory on a disk of its own, `options` as `mount -t tmpfs -o` takes them."""
+    """Mount a tmpfs on the node's data directory. `options` is passed to `mount -t tmpfs -o`."""
     node.data_dir.mkdir(parents=True, exist_ok=True)
     done = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", options, "p2pfs-test", str(node.data_dir)], capture_output=True, check=False
@@ -51,7 +51,7 @@ def new_file(folder: Path, name: str, size: int) -> Path:
 
 
 def fill(node: Node) -> Path:
-    """Somebody else's file takes the rest of the disk, to the last byte."""
+    """Fill the rest of the disk with an unrelated file."""
     path = node.data_dir / "filler"
     with contextlib.suppress(OSError), path.open("wb", buffering=0) as file:
         while True:
@@ -61,7 +61,7 @@ def fill(node: Node) -> Path:
 
 
 def fill_inodes(node: Node) -> None:
-    """Somebody else's files take the rest of the inodes."""
+    """Use up the remaining inodes with unrelated files."""
     folder = node.data_dir / "fillers"
     folder.mkdir()
     with contextlib.suppress(OSError):
@@ -71,7 +71,7 @@ def fill_inodes(node: Node) -> None:
 
 
 def check_blocks(node: Node) -> None:
-    """What is there under a final name is whole, and nothing else is left of what was refused."""
+    """Check that every block file is intact, and that rejected writes left no temporary files."""
     for path in (node.data_dir / "blocks").rglob("*"):
         if path.is_file() and path.name != "lost+found":
             assert hashlib.sha256(path.read_bytes()).hexdigest() == path.name
@@ -79,7 +79,7 @@ def check_blocks(node: Node) -> None:
 
 
 def get(node: Node, name: str, path: Path, folder: Path) -> None:
-    """The file comes back as it was."""
+    """Get a stored file, and check that it equals the original."""
     target = folder / f"{name}-from-{node.name}-{random.randrange(10**9)}"
     node.cli("get", name, "-o", str(target))
     assert target.read_bytes() == path.read_bytes()
@@ -125,7 +125,7 @@ def test_the_next_rank_takes_what_a_full_disk_refuses(tmp_path: Path) -> None:
 
 
 def test_a_disk_without_inodes(tmp_path: Path) -> None:
-    # A block store needs 4096 for the folders of its shards.
+    # A block store needs 4096 inodes for its shard directories.
     with cluster_with(tmp_path, 3, 2, "size=64m,nr_inodes=5000") as cluster:
         a, b, c = cluster
         fill_inodes(c)

@@ -1,4 +1,4 @@
-"""A directory made by somebody who means harm comes in by CAR, and `get`, `export`, `ls`, `cat` do none with it."""
+"""Malicious directories imported from CAR files cause no harm in `get`, `export`, `ls` or `cat`."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         yield cluster[0]
 
 
-# --- what a stranger may make ------------------------------------------------------------------------
+# --- malicious DAGs ----------------------------------------------------------------------------------
 
 class Dag(NamedTuple):
     """A root and all blocks below it."""
@@ -51,13 +51,13 @@ def link(target: bytes) -> Dag:
 
 
 def folder(*entries: tuple[bytes, Dag], data: bytes = unixfs.DIRECTORY_DATA) -> Dag:
-    """With these entries in this order, whatever their names."""
+    """Build a directory with these entries in this order, without validating their names."""
     below = [block for _, child in entries for block in child.blocks]
     return Dag((*below, dag_node([(child.cid, name, len(child.blocks[-1].data)) for name, child in entries], data)))
 
 
 def sharded(*shards: tuple[tuple[bytes, Dag], ...]) -> Dag:
-    """A root shard over others, each with entries that belong to any of them or to none."""
+    """Build a HAMT directory with these child shards, regardless of where their entries belong."""
     children = []
     for number, entries in enumerate(shards):
         named = [(b"%02X" % place + name, child) for place, (name, child) in enumerate(entries)]
@@ -120,7 +120,7 @@ def pack(dag: Dag, path: Path) -> Path:
 # --- the sandbox -------------------------------------------------------------------------------------
 
 class Sandbox:
-    """A folder to get into, `inside`, and everything around it, which must stay as it is."""
+    """A download directory, `inside`, and its surroundings, which must not change."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -168,7 +168,7 @@ def test_what_would_write_elsewhere_is_refused_and_nothing_is_there(node: Node, 
     sandbox.check()
     assert node.cli("ls", ref, check=False, cwd=sandbox.inside).returncode in (0, 5, 9)
     for inside in ("a/evil", "../evil", "..", "a/../a/evil"):
-        # A name is a name, and leads to what the directory says, never to a file of this machine.
+        # A path resolves only through the stored directory, and never to a local file.
         assert node.cli("cat", f"{ref}/{inside}", check=False, cwd=sandbox.inside).stdout in ("", "evil\n")
     node.cli("export", ref, "-o", str(sandbox.inside / "again.car"))
     assert {path.name for path in sandbox.inside.iterdir() if not path.name.startswith(".target")} == {"again.car"}
@@ -179,7 +179,7 @@ def test_what_only_looks_bad_is_made_inside(node: Node, sandbox: Sandbox, case: 
     dag = MADE[case](os.fsencode(sandbox.outside))
     ref = take_in(node, dag, sandbox)
     target = sandbox.inside / "target"
-    for turn in range(2):  # the second one finds links and files of the first
+    for turn in range(2):  # the second get finds the links and files of the first
         node.cli("get", ref, "-o", str(target))
         sandbox.check()
         for path in target.iterdir():
@@ -187,14 +187,14 @@ def test_what_only_looks_bad_is_made_inside(node: Node, sandbox: Sandbox, case: 
             assert stat.S_ISLNK(found.st_mode) or stat.S_IMODE(found.st_mode) & 0o7000 == 0
             assert path.is_symlink() or path.read_bytes() in (b"evil\n", b"other", b"x")
         if not turn:
-            # As an interrupted get leaves it.
+            # Recreate the state that an interrupted get leaves.
             part = sandbox.inside / f".target.{ref[-16:]}.p2pfs-part"
             part.mkdir(mode=0o700)
             target.rename(part / "tree")
 
 
 def seen_on_a_terminal(node: Node, *words: str) -> str:
-    """What a person sees of a command: standard output and standard error are a terminal."""
+    """Run a command with stdout and stderr on a terminal, and return its output."""
     ours, theirs = pty.openpty()
     done = subprocess.Popen([sys.executable, str(CLI), f"--node={node.control}", *words], stdout=theirs, stderr=theirs)
     os.close(theirs)
@@ -202,7 +202,7 @@ def seen_on_a_terminal(node: Node, *words: str) -> str:
     try:
         while piece := os.read(ours, 65536):
             seen += piece
-    except OSError:  # how a terminal ends
+    except OSError:  # a pty signals its end with an error
         pass
     os.close(ours)
     done.wait(60)

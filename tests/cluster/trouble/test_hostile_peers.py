@@ -1,4 +1,4 @@
-"""Members that have the secret and hang, lie, or send rubbish: gets and stores go on, and `peers` names them."""
+"""Members that hang, lie or send garbage: gets and stores still succeed, and `peers` reports the fault."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ from tests.cluster.trouble.fake_member import FakeMember
 
 MIB = 1024 * 1024
 DELAY_S = 2.0
-"""How much longer a get may take than one without anybody in the way."""
+"""The extra time that a faulty peer may add to a get."""
 STORE_DELAY_S = 5.0
-"""And a store: the grace of the quorum, or asking for another rank, a few times."""
+"""The extra time for a store, which may wait several times for the quorum's grace period or for a fallback node."""
 NOISE = 2
-"""The same command on the same data may take so many times as long: the machine has other things to do."""
+"""The factor by which the same command may be slower because of other load on the machine."""
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Two real nodes; the fake one makes three. Two copies."""
+    """Two real nodes with two replicas. The fake member is the third node."""
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2") as nodes:
         yield nodes
 
 
 @pytest.fixture
 def fake(tmp_path: Path, cluster: Cluster) -> Iterator[FakeMember]:
-    """The third member; afterwards the real ones hold no buffer any more."""
+    """The third member. On teardown, checks that the real nodes have released all buffers."""
     with FakeMember(tmp_path, cluster) as member:
         yield member
         for node in cluster:
@@ -64,7 +64,7 @@ def timed_store(node: Node, path: Path) -> tuple[dict[str, Any], float]:
 
 
 class Watch:
-    """What `peers` of a node says of the fake member, asked all the while: it is named for some seconds at least."""
+    """Polls `peers` on a node and collects the fake member's errors, which may show for only a few seconds."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -87,7 +87,7 @@ class Watch:
 
 
 def settle(cluster: Cluster) -> None:
-    """Wait until everybody would ask the fake member again: on a busy machine even an honest one is late at times."""
+    """Wait until no node avoids the fake member. On a busy machine, even a correct member is sometimes late."""
     for node in cluster:
         with Client(str(node.control)) as client:
             wait_until(
@@ -130,7 +130,7 @@ def test_a_get_is_right_and_hardly_later(
     fake.asked.clear()
     with Watch(cluster[1]) as errors:
         took_s = timed_get(cluster[1], "f", tmp_path / "back")
-        for number in range(8):  # to be late for one block or two is no fault yet
+        for number in range(8):  # being late for one or two blocks does not count as a fault
             if not is_named(errors, named):
                 cluster[1].cli("get", "f", "-o", str(tmp_path / f"back{number}"))
     assert (tmp_path / "back").read_bytes() == path.read_bytes()
@@ -167,7 +167,7 @@ def test_a_store_goes_to_others_in_seconds_and_its_copies_are_real(
     _, usual_s = timed_store(cluster[0], new_file(tmp_path, "usual", 40))
     settle(cluster)
     fake.does[verb] = behaviour
-    if verb == "PUT":  # the branch is small, and comes when it may not be avoided any more
+    if verb == "PUT":  # the branch is a small block, and may be sent after the peer is no longer avoided
         fake.does["PUTS"] = behaviour
     with Watch(cluster[0]) as errors:
         receipt, took_s = timed_store(cluster[0], path)
@@ -235,7 +235,7 @@ def test_small_files_come_from_others_in_seconds(
 def test_a_copy_that_a_member_only_pretends_to_keep_is_not_the_last_one(
     cluster: Cluster, fake: FakeMember, tmp_path: Path
 ) -> None:
-    # Who has the secret is believed (docs/COPIES.md): the other copies of the quorum are real.
+    # Members with the secret are trusted (docs/COPIES.md), so the data survives on the quorum's other replicas.
     path = new_file(tmp_path, "f", 20)
     fake.does["PUT"], fake.does["PUTS"] = fakes.pretend, fakes.pretend_small
     receipt = cluster[0].json("store", str(path))[0]
@@ -262,7 +262,7 @@ def test_a_stopped_node_delays_neither_gets_nor_stores_for_long(tmp_path: Path) 
         c.signal(signal.SIGSTOP)
         receipt, took_s = timed_store(a, other)
         assert receipt["replicas"] == 2
-        # The pin is pushed to it, too, until membership finds it dead.
+        # The pin is also pushed to the stopped node, until the failure detector declares it dead.
         assert took_s < NOISE * usual_store_s + STORE_DELAY_S + 5
         for node in (a, b):
             wait_until(lambda node=node: node.json("status", check=False)[0]["buffers_in_use"] == 0, 60, "buffers")

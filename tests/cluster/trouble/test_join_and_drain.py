@@ -1,4 +1,4 @@
-"""Nodes that join, go for good in good order, are struck or replaced, while files are stored and read."""
+"""Nodes join, drain, and are forgotten or replaced while files are being stored and read."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ COMING_S = 60.0
 
 
 def nodes(folder: Path, size: int, **options: str) -> Cluster:
-    """Two copies; a dead node's shards are taken over after 2 s."""
+    """Return a cluster with two replicas, in which a dead node's shards are taken over after 2 s."""
     return Cluster(folder, size, **{
         "cluster__replicas": "2", "cluster__write_quorum": "2", "repair__out_after": "2s",
         "repair__sync_interval": "500ms", **options,
@@ -42,7 +42,7 @@ def nodes(folder: Path, size: int, **options: str) -> Cluster:
 
 
 def filled(cluster: Cluster, folder: Path, count: int = 4, size: int = 8 * MIB) -> dict[CID, bytes]:
-    """Files in the cluster, all their copies in place."""
+    """Store some files, and wait until they are fully replicated."""
     files = {}
     for number in range(count):
         path = make_file(folder / f"filled-{number}", size)
@@ -54,9 +54,9 @@ def filled(cluster: Cluster, folder: Path, count: int = 4, size: int = 8 * MIB) 
 
 @contextmanager
 def in_use(node: Node, folder: Path, files: dict[CID, bytes]) -> Iterator[dict[CID, bytes]]:
-    """Stores and gets go on through a node while the body runs, and all of them come to a good end.
+    """Run stores and gets through a node while the body runs, and check that all of them succeed.
 
-    Yields what was stored meanwhile, as it grows.
+    Yields a dict that grows with the files stored in the meantime.
     """
     is_over = threading.Event()
     problems: list[str] = []
@@ -73,7 +73,7 @@ def in_use(node: Node, folder: Path, files: dict[CID, bytes]) -> Iterator[dict[C
                     if content(node, cid) != right:
                         problems.append(f"{cid}: other bytes")
                 rounds += 1
-                is_over.wait(0.2)  # or the nodes have little time for what the test waits for
+                is_over.wait(0.2)  # leave the nodes time for the work that the test is waiting for
         except errors.P2pfsError as error:
             problems.append(repr(error))
 
@@ -90,12 +90,12 @@ def in_use(node: Node, folder: Path, files: dict[CID, bytes]) -> Iterator[dict[C
 
 
 def wait_healthy(node: Node) -> None:
-    """Until it says so: a member that was late with its answer is named for a moment."""
+    """Wait for a healthy verdict. A member that responds late makes it unhealthy for a moment."""
     wait_until(lambda: node.json("status", check=False)[0]["verdict"] == "healthy", 60, f"{node.name}: all is well")
 
 
 def newcomer(cluster: Cluster, name: str) -> Node:
-    """One more member, not started yet."""
+    """Add a node to the cluster, without starting it."""
     first = cluster[0]
     node = Node(cluster.folder, name, {
         key: value for key, value in first.options.items() if not key.startswith("node.") and key != "cluster.seeds"
@@ -158,7 +158,7 @@ def test_a_joining_node_without_room_fetches_nothing_in_vain(tmp_path: Path) -> 
 
 def test_a_drain_leaves_nothing_behind_and_the_node_goes_by_itself(tmp_path: Path) -> None:
     cluster = nodes(tmp_path, 5)
-    cluster[2].options["storage.max_size"] = "6MiB"  # the next ranks stand in for who is full
+    cluster[2].options["storage.max_size"] = "6MiB"  # lower-ranked nodes take the blocks of a full one
     with cluster:
         stay, going = list(cluster)[:4], cluster[4]
         files = filled(cluster, tmp_path)
@@ -166,7 +166,7 @@ def test_a_drain_leaves_nothing_behind_and_the_node_goes_by_itself(tmp_path: Pat
             done = going.json("drain", "--wait")[0]
         assert done["is_drained"]
         assert done["left_blocks"] == 0
-        # At this moment, not a while later: the operator pulls the plug when the command has ended.
+        # This must hold immediately, because the operator may power off the node as soon as the command returns.
         with cluster.standing_still():
             assert not below(disks(stay), files, 2)
         wait_until(lambda: state(stay[0], going) == "draining", 60, "it is not suspected by mistake, either")
@@ -194,7 +194,7 @@ def test_a_drain_goes_on_after_a_kill_and_can_be_taken_back(tmp_path: Path) -> N
         assert going.json("drain", "--wait")[0]["is_drained"]
         with cluster.standing_still():
             assert not below(disks(stay), files, 2)
-        # And back: its share comes to it again.
+        # After the drain is cancelled, the node gets its share back.
         assert not going.json("drain", "--cancel")[0]["is_draining"]
         owners = placement(peers(going))
         assert id_of(going, going) in owners.order(0)
@@ -221,16 +221,16 @@ def test_forget_strikes_a_dead_member_everywhere_and_no_other(tmp_path: Path) ->
         assert a.cli("forget", gone.name, check=False).returncode == 9
         unknown = a.cli("forget", "nobody", check=False)
         assert unknown.returncode == 3
-        assert "node-d" in unknown.stderr  # whom there is
+        assert "node-d" in unknown.stderr  # the error lists the existing members
         files = filled(cluster, tmp_path, 1)
         gone.kill()
         wait_until(lambda: state(a, gone) == "dead", 60, "it counts as dead")
         assert a.json("forget", gone.name)[0]["name"] == gone.name
         for node in cluster.running():
             wait_until(lambda node=node: state(node, gone) in ("", "left"), 60, f"{node.name} heard of it")
-        # Struck means for good: nobody waits out_after for it.
+        # A forgotten member is gone permanently, so repair does not wait for out_after.
         wait_until(lambda: not below(disks(cluster.running()), files, 2), COMING_S, "its copies are made up for")
-        gone.start()  # and should it live after all, it is a member again
+        gone.start()  # if it is alive after all, it becomes a member again
         wait_until(lambda: state(a, gone) == "alive", 60, "it said so")
 
 
@@ -243,7 +243,7 @@ def test_a_replaced_node_costs_no_data(tmp_path: Path) -> None:
             broken.kill()
             shutil.rmtree(broken.data_dir)
             wait_until(lambda: state(cluster[0], broken) == "dead", 60, "it counts as dead")
-            broken.start()  # another disk, under the old name and address
+            broken.start()  # with a new disk, under the old name and address
             wait_until(lambda: len([row for row in peers(cluster[0]) if row.name == broken.name]) == 2, 60, "it is new")
             assert cluster[0].json("forget", broken.name)[0]["id"] == was
         everything = {**files, **stored}

@@ -1,4 +1,4 @@
-"""From nothing to a cluster by `init`, `invite` and `join`, with real nodes; and which tokens are good no more."""
+"""Builds a cluster of real nodes with `init`, `invite` and `join`, and checks which invitations are rejected."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def new_node(folder: Path, name: str) -> Node:
 
 @pytest.fixture
 def first(tmp_path: Path) -> Iterator[Node]:
-    """The first node of a cluster, running."""
+    """The running first node of a cluster."""
     node = new_node(tmp_path, "a")
     node.options |= {"cluster.replicas": "2", "storage.chunker": "fixed-256KiB", "repair.audit_interval": "1s"}
     assert made(node.make("init"))
@@ -51,7 +51,7 @@ def invite(node: Node, *words: str) -> str:
 
 
 def altered(token: str) -> str:
-    """Another letter in the middle, as by a slip of the pen."""
+    """Change one character in the middle of the token, like a typo."""
     return token[:60] + ("a" if token[60] != "a" else "b") + token[61:]
 
 
@@ -64,7 +64,7 @@ def test_a_cluster_from_nothing(tmp_path: Path) -> None:
     try:
         a.start()
         cid = a.json("store", "--replicas=1", str(file))[0]["cid"]
-        # The one that init printed; the node was not even running then.
+        # This is the token that init printed, before the node was running.
         assert f"p2pfs-node -c {b.folder}" in made(b.make("join", token))
         b.start()
         wait_until(lambda: b.states() == {"a": "alive", "b": "alive"}, 60, "b is a member")
@@ -77,7 +77,7 @@ def test_a_cluster_from_nothing(tmp_path: Path) -> None:
         written = [(node.folder / f"{node.name}.conf").joinpath for node in (a, b, c)]
         assert len({conf("secret").read_text() for conf in written}) == 1
         assert {stat.S_IMODE(conf("secret").stat().st_mode) for conf in written} == {0o600}
-        for conf in written:  # what all nodes should have alike
+        for conf in written:  # options that must be equal on all nodes
             assert "\nreplicas = 2\n" in conf("node.ini").read_text()
             assert "\nchunker = fixed-256KiB\n" in conf("node.ini").read_text()
         secret = written[0]("secret").read_text().strip()
@@ -100,7 +100,7 @@ def test_tokens_that_are_not_good_any_more(first: Node, tmp_path: Path) -> None:
     old = format_token(parse_token(often)._replace(expires=1_700_000_000))
     assert "the invitation has expired" in refused(joining.make("join", old))
 
-    # The node's clock is what counts: here the time has come for one that claims to be good for an hour yet.
+    # The node's own record decides: expire an invitation whose token still claims to be valid for an hour.
     def file_of(token: str) -> Path:
         id = certificates.derive_authority(token, certificates.INVITATION).id
         return first.data_dir / "invitations" / f"{id}.pem"
@@ -111,7 +111,7 @@ def test_tokens_that_are_not_good_any_more(first: Node, tmp_path: Path) -> None:
     reload(first)
     for token in (expired, withdrawn):
         assert "does not know this invitation" in refused(joining.make("join", token))
-    # A restart forgets neither those that are open nor those that were used.
+    # Both open and used invitations survive a restart.
     first.stop()
     first.start()
     assert "was used" in refused(joining.make("join", once))

@@ -1,4 +1,4 @@
-"""A few rounds of `make kills`, the same ones each time."""
+"""Runs a few rounds of `make kills` with a fixed seed."""
 
 from __future__ import annotations
 
@@ -15,4 +15,5 @@ def test_what_was_acknowledged_survives_kills_at_any_moment(tmp_path: Path) -> N
     kills.run(ROUNDS, say_every=ROUNDS)
     assert kills.figures["rounds"] == ROUNDS
     assert kills.figures["killed_nodes"] >= 8
-    assert len(kills.kept) >= 3  # Stored before the first kill: the others depend on the machine.
+    # These were stored before the first kill; how many more succeed depends on the machine.
+    assert len(kills.kept) >= 3

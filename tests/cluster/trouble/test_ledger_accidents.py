@@ -1,4 +1,4 @@
-"""Accidents of operators and disks, on real nodes: buckets lose nothing silently, and `status` says what to do."""
+"""Operator mistakes and disk faults on real nodes: buckets lose nothing silently, and `status` says what to do."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def put(node: Node, objects: dict[str, bytes]) -> None:
 
 
 def get(node: Node, key: str) -> bytes | int:
-    """As a client that tries again after 503."""
+    """Return the object's content or the error status, retrying after 503 as a client would."""
     def ask() -> bytes | int | None:
         answer = s3(node)("GET", f"/bkt/{key}")
         return answer.body if answer.status == 200 else None if answer.status == 503 else answer.status
@@ -63,7 +63,7 @@ def blocks(node: Node) -> set[str]:
 
 
 def restart_without_grace(*nodes: Node) -> None:
-    """Whatever they take for garbage goes at once."""
+    """Restart the nodes with no grace period, so that whatever they consider garbage is deleted immediately."""
     for node in nodes:
         node.stop()
         node.options["storage.gc_grace"] = "0s"
@@ -72,7 +72,7 @@ def restart_without_grace(*nodes: Node) -> None:
 
 
 def zero_page(node: Node, name: str) -> None:
-    """The first page of a table or index, which is in the file and not only in SQLite's log."""
+    """Checkpoint SQLite's log into the database file, and zero the root page of a table or index."""
     path = node.data_dir / "ledger.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as db:
         db.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -150,7 +150,7 @@ def test_a_running_follower_repairs_a_bad_page_and_a_row_that_differs(tmp_path: 
         await_voters(cluster, 3)
         assert "the ledger is damaged" in node.log()
 
-        # As a flipped bit from before rows had checksums: the row is consistent in itself.
+        # Simulate a bit flip from before rows had checksums: the row is changed, but self-consistent.
         node.stop()
         with contextlib.closing(sqlite3.connect(node.data_dir / "ledger.sqlite")) as db, db:
             *fields, value, old = db.execute(
@@ -226,7 +226,7 @@ def test_what_only_a_discarded_history_had_is_kept_until_the_operator_decides(tm
         assert s3(a)("DELETE", "/bkt/key1").status == 204
         term = a.metric("p2pfs_raft_term")
         stop_all(cluster)
-        for path, data in snapshot.items():  # as a snapshot of the machine: inodes and ctimes are as they were
+        for path, data in snapshot.items():  # like a VM snapshot, this keeps the inodes of the files
             if path.suffix != ".reserve":
                 path.write_bytes(data)
         b.start(), c.start()
@@ -271,7 +271,8 @@ def test_a_new_node_answers_nothing_from_the_first_pages_of_the_ledger(tmp_path:
     late = cluster.nodes.pop()
     with bucket(cluster, 0) as (node,), contextlib.closing(Cluster(tmp_path, 0)) as later:
         with Gateway(str(node.control)) as gateway:
-            for number in range(50):  # more than the log keeps, and some pages of what it still has
+            # more entries than the Raft log keeps, and enough rows for several snapshot chunks
+            for number in range(50):
                 rows = [(RowKey("filler", "", f"{number}.{it}"), json.dumps({"x": "x" * 10_000})) for it in range(20)]
                 gateway.change(Change(tuple(rows)))
         put(node, {"key0": body(0)})

@@ -1,4 +1,4 @@
-"""What must hold under load: nobody is taken for dead, and memory does not grow. Slow; `make test-slow` runs these."""
+"""Under load, no node is declared dead and memory stays bounded. These tests run with `make test-slow`."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from devtools.harness.cluster import Cluster
 MIB = 1024 * 1024
 LOAD_S = 60.0
 BLOCKED_S = 0.25
-"""Longer than a thread waits for its turn on two busy cores; shorter than what would be noticed."""
+"""Longer than a thread waits to be scheduled on two busy cores, but too short for users to notice."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 
 def random_file(path: Path, size: int) -> Path:
-    """Random bytes from the kernel: quicker than any generator in Python."""
+    """Write a file of random bytes from the kernel, which is faster than Python's generators."""
     with path.open("wb") as file:
         for _ in range(size // (8 * MIB)):
             file.write(os.urandom(8 * MIB))
@@ -61,7 +61,7 @@ def test_nobody_is_declared_dead_under_bulk_load_and_full_cpu(tmp_path: Path) ->
 
 
 def test_the_hub_is_never_blocked_for_long(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # gevent's own monitor: a native thread that looks whether the hub gets to run, and else logs what it is at.
+    # Enable gevent's monitor, a native thread that logs a stack trace whenever the hub is blocked.
     monkeypatch.setenv("GEVENT_MONITOR_THREAD_ENABLE", "true")
     monkeypatch.setenv("GEVENT_MAX_BLOCKING_TIME", str(BLOCKED_S))
     big, tree = random_file(tmp_path / "big", 512 * MIB), tmp_path / "tree"

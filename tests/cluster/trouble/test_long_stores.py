@@ -1,4 +1,4 @@
-"""A store that takes longer than unwanted blocks are kept: what it has placed stays young until its pin is made."""
+"""A store that outlasts the GC grace period renews the leases of its blocks until its pin exists."""
 
 from __future__ import annotations
 
@@ -14,21 +14,21 @@ from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 MIB = 1024 * 1024
 GRACE_S = 8.0
 TICK_S = 0.1
-"""Longer than a tick of the clock that the kernel stamps files with."""
+"""Longer than one tick of the clock that the kernel uses for file timestamps."""
 
 
 def blocks(node: Node) -> list[Path]:
-    """The files of its blocks."""
+    """Return the node's block files."""
     return [path for path in (node.data_dir / "blocks").rglob("*") if path.is_file()]
 
 
 def age_s(path: Path) -> float:
-    """How old a collector would take it for."""
+    """Return the age of a block as the garbage collector sees it."""
     return time.time() - path.stat().st_mtime
 
 
 def begin_store(node: Node, name: str) -> subprocess.Popen[bytes]:
-    """A store whose source has yet to come."""
+    """Start a store that reads from a pipe."""
     return subprocess.Popen(
         [sys.executable, str(CLI), f"--node={node.control}", "--json", "store", f"--name={name}", "-"],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
@@ -48,7 +48,7 @@ def test_a_slow_source_finds_its_first_blocks_young_at_the_end(tmp_path: Path) -
         end = time.monotonic() + 1.5 * GRACE_S
 
         def is_over() -> bool:
-            assert max(map(age_s, first)) < GRACE_S / 2  # nobody would collect them
+            assert max(map(age_s, first)) < GRACE_S / 2  # far from being eligible for garbage collection
             return time.monotonic() > end
 
         wait_until(is_over, 60, "the grace is over")
@@ -56,7 +56,7 @@ def test_a_slow_source_finds_its_first_blocks_young_at_the_end(tmp_path: Path) -
         at_the_end = time.time() - TICK_S
         process.stdin.close()
         assert process.wait(60) == 0
-        assert min(path.stat().st_mtime for path in first) >= at_the_end  # renewed right before the pin was made
+        assert min(path.stat().st_mtime for path in first) >= at_the_end  # renewed just before the pin was created
         cluster[1].cli("get", "slow", "-o", str(tmp_path / "back"))
         assert (tmp_path / "back").read_bytes() == data
 
@@ -78,7 +78,7 @@ def test_a_store_whose_block_was_lost_meanwhile_fails_and_a_second_one_sends_tha
                 process.stdin.flush()
                 if process.poll() is not None:
                     break
-                time.sleep(0.05)  # a source that is slow
+                time.sleep(0.05)  # simulate a slow source
         _, text = process.communicate(timeout=60)
         assert process.returncode == 8, text
         assert b"store it again" in text
@@ -87,4 +87,4 @@ def test_a_store_whose_block_was_lost_meanwhile_fails_and_a_second_one_sends_tha
         path.write_bytes(data)
         receipt = cluster[1].json("store", str(path))[0]
         assert receipt["replicas"] == 2
-        assert receipt["new_blocks"] == 3  # that leaf, the one that never came, the branch
+        assert receipt["new_blocks"] == 3  # the lost leaf, the leaf that was never sent, and the branch

@@ -1,4 +1,4 @@
-"""What it costs a get when a holder is lost in the middle of the file; the figures are printed (`pytest -s`)."""
+"""Measures how much a get is delayed when a replica holder fails midway. `pytest -s` shows the timings."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 MIB = 1024 * 1024
 SIZE_MIB = 300
 DELAY_S = 2.0
-"""How much longer it may take (issue figure), beside the noise of the machine."""
+"""The extra time allowed, on top of the machine's noise."""
 NOISE = 1.5
 
 

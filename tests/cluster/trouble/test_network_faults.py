@@ -1,4 +1,4 @@
-"""Links that are slow, lose packets or are cut while connections live on them, and are as before when that is over."""
+"""Tests the simulated network: links can be delayed, lossy or cut under open connections, and then recover."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CLONE_NEWNET = 0x40000000
 DELAY_S = 0.15
 PACKETS = 200
 QUIET_S = 1.0
-"""A packet that is so late is lost."""
+"""A packet that is later than this counts as lost."""
 CONNECT = """
 import socket, sys, time
 def connect_s():
@@ -51,7 +51,7 @@ def network() -> Iterator[Network]:
 
 
 def socket_in(netns: str, kind: socket.SocketKind) -> socket.socket:
-    """A socket belongs to the namespace of the thread that made it, by setns(2)."""
+    """Create a socket in a network namespace, from a thread that has entered it with setns(2)."""
 
     def make() -> socket.socket:
         descriptor = os.open(f"/run/netns/{netns}", os.O_RDONLY)
@@ -68,7 +68,7 @@ def socket_in(netns: str, kind: socket.SocketKind) -> socket.socket:
 
 @contextlib.contextmanager
 def connection(network: Network) -> Iterator[tuple[socket.socket, socket.socket]]:
-    """A TCP connection between the two: the end in the first, and that in the second."""
+    """Yield both ends of a TCP connection between the first and the second namespace."""
     with socket_in(network.names[0], socket.SOCK_STREAM) as listener, \
             socket_in(network.names[1], socket.SOCK_STREAM) as there:
         listener.bind((network.ip(0), 0))
@@ -80,7 +80,7 @@ def connection(network: Network) -> Iterator[tuple[socket.socket, socket.socket]
 
 
 def round_trip_s(here: socket.socket, there: socket.socket) -> float:
-    """The quickest of some."""
+    """Return the fastest of five round trips."""
     times = []
     for _ in range(5):
         begin = time.monotonic()
@@ -92,7 +92,7 @@ def round_trip_s(here: socket.socket, there: socket.socket) -> float:
 
 
 def arriving(network: Network, sender: int, receiver: int) -> int:
-    """How many of the packets that are sent arrive."""
+    """Send PACKETS datagrams, and return how many arrive."""
     with socket_in(network.names[receiver], socket.SOCK_DGRAM) as into, \
             socket_in(network.names[sender], socket.SOCK_DGRAM) as out:
         into.bind((network.ip(receiver), 0))

@@ -1,4 +1,4 @@
-"""All addresses change while all nodes are off, as when a provider renumbers: one node is told the new ones."""
+"""All addresses change while the nodes are down, as when a provider renumbers. One node is given the new seeds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes that die, hang, lie about who they are, or run out of room. Each test has a cluster of its own."""
+"""Nodes that die, hang, have a wrong identity, or run out of space. Each test has its own cluster."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from p2pfs.daemon import DESCRIPTORS
 
 MIB = 1024 * 1024
 HALFWAY = 100 * MIB
-"""So large that a command is met in the middle of it."""
+"""Large enough that a command can be interrupted midway."""
 
 
 def make_file(path: Path, size: int) -> Path:
-    """Random bytes."""
+    """Write a file of random bytes."""
     with path.open("wb") as file:
         for _ in range(size // MIB):
             file.write(random.randbytes(MIB))
@@ -33,13 +33,13 @@ def make_file(path: Path, size: int) -> Path:
 
 
 def said_at(node: Node, words: str) -> float:
-    """When the node logged that first, by the clock that all have in common."""
+    """Return the Unix time at which the node first logged this text."""
     line = next(line for line in node.log().splitlines() if words in line)
     return datetime.datetime.fromisoformat(line.split()[0]).timestamp()
 
 
 def written(node: Node) -> int:
-    """Bytes that the process has written so far, by proc(5): a node that works hard answers no question so soon."""
+    """Return the bytes that the process has written, from proc(5). A busy node would answer a request too late."""
     assert node.process is not None
     lines = Path(f"/proc/{node.process.pid}/io").read_text().splitlines()
     return int(next(line for line in lines if line.startswith("wchar:")).split()[1])
@@ -55,7 +55,7 @@ def is_locked(path: Path) -> bool:
 
 
 def three(folder: Path, **options: str) -> Cluster:
-    """Three nodes, two copies."""
+    """Return a cluster of three nodes with two replicas."""
     return Cluster(folder, 3, **{"cluster__replicas": "2", "cluster__write_quorum": "2", **options})
 
 
@@ -98,7 +98,7 @@ def test_members_are_remembered_and_the_seed_may_be_gone(tmp_path: Path) -> None
     with three(tmp_path) as cluster:
         a, b, c = cluster
         for node in (b, c):
-            assert node.stop() == 0  # a clean stop writes the list, too
+            assert node.stop() == 0  # a clean stop also saves the member list
         a.kill()
         b.start()
         c.start()
@@ -136,10 +136,10 @@ def test_a_store_goes_on_when_an_owner_dies_and_the_next_rank_takes_over(tmp_pat
 
 
 def get_halfway(cluster: Cluster, path: Path, target: Path) -> subprocess.Popen[bytes]:
-    """A get at node-b that has written some of that node's own leaves, and cannot end: the others are paused."""
+    """Start a get at node-b that writes some local leaves, but cannot finish because the other nodes are paused."""
     a, b, c = cluster
     cid = a.json("store", str(path))[0]["cid"]
-    b.cli("stat", cid)  # now it has the branch
+    b.cli("stat", cid)  # this fetches the branch to node-b
     for node in (a, c):
         node.signal(signal.SIGSTOP)
     before = written(b)
@@ -171,7 +171,7 @@ def test_a_get_and_a_store_go_on_when_a_node_hangs(tmp_path: Path) -> None:
         b.cli("get", "f", "-o", str(tmp_path / "back"))
         hedged_s = time.monotonic() - begin
         assert (tmp_path / "back").read_bytes() == path.read_bytes()
-        assert hedged_s < 10  # each block waits for its hedge at most, not for a deadline
+        assert hedged_s < 10  # each block waits at most for its hedge, and not for a timeout
         assert a.json("store", str(other))[0]["replicas"] == 2
         assert time.monotonic() - begin < 60
         c.signal(signal.SIGCONT)
@@ -313,7 +313,8 @@ def test_a_clock_that_is_set_wrong_while_a_node_runs_is_noticed_before_anything_
         def is_named() -> bool:
             done = a.cli("gc", check=False)
             assert done.returncode == 1, "nothing is collected, whatever it is that holds it up"
-            return bool(re.search(r"the clock of node-c is \+3(600|59\d) s off ours", done.stderr))  # less its way
+            # the measured offset may be reduced by the network delay
+            return bool(re.search(r"the clock of node-c is \+3(600|59\d) s off ours", done.stderr))
 
         wait_until(is_named, 60, "the clock is what holds it up")
         wait_until(lambda: any("the clock of node-c" in it for it in a.status()["reasons"]), 60, "status names it")
@@ -337,10 +338,10 @@ def test_what_a_start_can_stumble_over(tmp_path: Path) -> None:
     finally:
         assert first.stop() == 0
     other = Node(tmp_path, "first", {"cluster.secret": secrets.token_hex(32)})
-    other.start()  # a node that was alone may join a cluster ...
+    other.start()  # a lone node may join a cluster ...
     other.stop()
     another = Node(tmp_path, "first", {"cluster.secret": secrets.token_hex(32)})
-    another.start(wait=False)  # ... but not change from one to another by accident
+    another.start(wait=False)  # ... but must not switch clusters by accident
     assert another.process is not None
     assert another.process.wait(60) == 9
     assert "another cluster" in another.log()

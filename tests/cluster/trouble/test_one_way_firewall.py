@@ -1,4 +1,4 @@
-"""A cable that is silent one way only, as behind a firewall: one node has a network namespace of its own (root)."""
+"""A link that drops packets in one direction, like a firewall. One node has its own network namespace (needs root)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def run(command: str) -> None:
 
 @contextlib.contextmanager
 def namespace() -> Iterator[None]:
-    """A network namespace with one cable to this one."""
+    """Create a network namespace, connected to this one by a veth pair."""
     try:
         run(f"ip netns add {SPACE}")
     except subprocess.CalledProcessError as error:
@@ -47,13 +47,14 @@ def namespace() -> Iterator[None]:
         run(f"ip -n {SPACE} link set lo up")
         yield
     finally:
-        for command in (["link", "del", OUTSIDE], ["netns", "del", SPACE]):  # the cable outlives its namespace a while
+        # the veth pair outlives its namespace for a while
+        for command in (["link", "del", OUTSIDE], ["netns", "del", SPACE]):
             subprocess.run(["ip", *command], check=False, capture_output=True)
 
 
 def drop(direction: str) -> None:
-    """From now on nothing gets to the node in the namespace (`to`), or nothing from it (`from`)."""
-    # By a neighbour's address that nobody has: needs no packet filter, and is as silent as one.
+    """Drop all packets `to` or `from` the node in the namespace."""
+    # A neighbour entry with an unused MAC address drops packets silently, and needs no packet filter.
     where, whom = (f"dev {OUTSIDE}", THERE) if direction == "to" else (f"dev {INSIDE}", HERE)
     ip = "ip" if direction == "to" else f"ip -n {SPACE}"
     run(f"{ip} neigh replace {whom} lladdr 02:00:00:00:00:99 nud permanent {where}")

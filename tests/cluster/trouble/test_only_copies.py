@@ -1,4 +1,4 @@
-"""What is on one node alone: that node is needed, and says so, until its pins want more copies."""
+"""`can-stop` refuses on a node that holds a block's only replica, until the pin's replica count is raised."""
 
 from __future__ import annotations
 

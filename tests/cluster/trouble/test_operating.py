@@ -1,4 +1,4 @@
-"""What an operator types first: `doctor` asks all members in bounded time, or says why none answers; `top` watches."""
+"""Tests `doctor`, which queries all members in bounded time or explains why none responds, and `top`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def doctor(cluster: Cluster, number: int = 0) -> tuple[int, dict[str, Any]]:
 
 
 def faults(told: dict[str, Any]) -> list[str]:
-    """How busy the machine of the tests is, is no fault of p2pfs."""
+    """Return the faults in a report, except those that are caused by load on the test machine."""
     return [
         f"{one['node']}: {one['what']}" for one in told["findings"]
         if one["is_wrong"] and " late" not in one["what"] and "4 KiB" not in one["what"]
@@ -75,7 +75,7 @@ def test_a_node_that_died_is_told_from_one_that_never_was(cluster: Cluster) -> N
 
 @contextlib.contextmanager
 def top(node: Node) -> Iterator[tuple[subprocess.Popen[bytes], int, Callable[[bytes], None]]]:
-    """`top` on a terminal of its own: the process, the terminal, and what waits until that shows something."""
+    """Run `top` on a pty. Yields the process, the pty, and a function that waits for some output."""
     ours, theirs = pty.openpty()
     environment = {**os.environ, "TERM": "xterm", "COLUMNS": "100", "LINES": "30"}
     process = subprocess.Popen(
@@ -107,7 +107,7 @@ def test_top_goes_on_when_the_node_comes_back_and_ends_with_q(cluster: Cluster) 
         node.start()
         shows(b"as node-c sees it")
         os.write(terminal, b"q")
-        shows(b"\x1b[?1049l")  # the screen as it was before
+        shows(b"\x1b[?1049l")  # it leaves the alternate screen
         assert process.wait(30) == 0
     cluster.wait_alive()
 

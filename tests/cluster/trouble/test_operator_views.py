@@ -1,4 +1,4 @@
-"""What operators are told, on real nodes: problems, failing workers, voters, and too few nodes for the replicas."""
+"""What real nodes report to operators: problems, failing workers, voters, and too few nodes for the replica count."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_three_replicas_on_two_nodes(tmp_path: Path) -> None:
 
 
 def wait_voters(node: Node, count: int) -> dict:
-    """`ledger` of the status, once there are so many voters and nobody lags."""
+    """Wait until there are `count` voters and no node lags, and return the `ledger` field of the status."""
     def settled() -> dict | None:
         ledger = node.status()["ledger"]
         is_settled = ledger and ledger["leader"] and len(ledger["voters"]) == count

@@ -1,4 +1,4 @@
-"""Nodes that go for good, come back, or flap: what is copied then, what is not, and how soon."""
+"""Checks which blocks are repaired, and how quickly, when a node is lost, returns or flaps."""
 
 from __future__ import annotations
 
@@ -31,15 +31,15 @@ from tests.cluster.trouble.disks import (
 )
 
 DETECTION_S = 5.0
-"""What a killed node may last before it counts as dead everywhere (test_nodes_that_fail.py)."""
+"""The longest time until all nodes declare a killed node dead (see test_nodes_that_fail.py)."""
 COMING_S = 60.0
 FLAPS = 4
 LOOK_AGAIN_S = 2.0
-"""An audit that found something amiss looks at those parts again after so long (UNSETTLED_S)."""
+"""An audit that found a problem rechecks the affected shards after this time (`UNSETTLED_S`)."""
 
 
 def four(folder: Path, out_after: str, **options: str) -> Cluster:
-    """Four nodes, two copies."""
+    """Return a cluster of four nodes with two replicas."""
     return Cluster(folder, 4, **{
         "cluster__replicas": "2", "cluster__write_quorum": "2", "repair__out_after": out_after,
         "repair__sync_interval": "500ms", **options,
@@ -60,17 +60,17 @@ def test_what_a_lost_node_held_is_back_within_the_time_that_the_formula_gives(tm
             for row in rows if row.name != lost.name
         ]
         truth = Truth()
-        disks(living, truth)  # so that the looks below hash what is new only
+        disks(living, truth)  # warm the cache, so that the checks below hash only new blocks
         begin = time.monotonic()
         lost.kill()
         wait_until(lambda: not below(disks(living, truth), roots, 2), 60, "all is back")
         took_s = time.monotonic() - begin
-        # Beyond the formula: half a second that changes are let settle, one pass, and, when a block could not be
-        # fetched at first, the next look, 2 s later.
+        # The allowance beyond the formula covers half a second for changes to settle, one audit pass, and a retry after
+        # 2 s if a block could not be fetched at first.
         assert took_s <= 1.25 * (DETECTION_S + out_after_s + max(to_fetch) / rate) + 3.0
         assert sum(to_fetch) > 8 * MIB
         wait_until(lambda: all(is_at_rest(node) for node in living), 60, "they know that all is well")
-        # Each of them fetched what it owns now and did not before, and nothing else.
+        # Each node fetched exactly the blocks that it newly owns.
         assert [int(node.metric("p2pfs_bytes_repaired_total")) for node in living] == [
             to_fetch[[row.name for row in rows if row.name != lost.name].index(node.name)] for node in living
         ]
@@ -90,7 +90,7 @@ def test_a_node_that_comes_back_in_time_fetches_what_it_missed_and_nothing_else_
         new = store(cluster[1], tmp_path / "new")
         audits = [node.metric("p2pfs_audits_total") for node in others]
         for node in others:
-            node.cli("audit", "--wait")  # even if it is looked at: its shards are still its own
+            node.cli("audit", "--wait")  # even an audit repairs nothing, because the dead node still owns its shards
         assert all(node.metric("p2pfs_audits_total") > was for node, was in zip(others, audits, strict=True))
 
         away.start()
@@ -131,8 +131,9 @@ def test_a_node_that_flaps_causes_no_storm(tmp_path: Path, fault: str) -> None:
         took_s = time.monotonic() - begin
         assert total(others, "p2pfs_bytes_repaired_total") == repaired
         assert below(disks(cluster), [root], 2) == 0
-        # Any of the three others looks after each change, and every 2 s while copies are away; each look asks twice
-        # at most, owners first, then everybody. A storm would be a question a block, or a copy.
+        # Each of the three other nodes audits after every change, and every 2 s while replicas are unreachable. An
+        # audit sends at most two rounds of HAVE: to the owners, then to all. A storm would be a request per block or
+        # replica.
         most = 3 * 2 * (took_s / LOOK_AGAIN_S + 2 * (FLAPS + 1))
         for node, was in zip(others, asked, strict=True):
             assert requests(node, "HAVE") - was <= most

@@ -1,4 +1,4 @@
-"""A stolen machine: revoked while it runs and while others store, it gets nothing from anybody who knows of it."""
+"""A stolen node is revoked while it runs and others store. Every member that knows of the revocation refuses it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BLOCK = CID.parse("bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq")
 
 
 def as_node(thief: Node, target: Node) -> Connection:
-    """What the thief of that node's disk can do."""
+    """Connect with the credentials on a node's disk, as its thief could."""
     files = (str(thief.data_dir / name) for name in ("tls/ca.pem", "tls/cert.pem", "identity.pem"))
     return connect(target.address, tls.client_context(*files), 10.0, None)
 
@@ -34,13 +34,13 @@ def is_refused(thief: Node, target: Node) -> bool:
             connection.request("DIGESTS")
         except errors.IdentityRefused as error:
             return "was revoked" in str(error)
-        except errors.Unreachable:  # it learned of it between our connection and our question, and closed the one
+        except errors.Unreachable:  # it learned of the revocation after we connected, and closed the connection
             return False
     return False
 
 
 class Load:
-    """Stores one small file after the other through a node."""
+    """Continuously stores small files through a node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -59,7 +59,7 @@ class Load:
                     self.failures.append(str(error))
 
     def more(self, count: int) -> None:
-        """Wait until so many more are stored."""
+        """Wait until `count` more files are stored, or a store has failed."""
         wanted = self.stored + count
         wait_until(lambda: self.stored >= wanted or self.failures, 60, f"{count} more stores")
 
@@ -94,7 +94,7 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
             assert row["id"] in done.stdout
             assert "replace the secret now" in done.stdout
             assert "not notified yet" not in done.stdout
-            # At once, and on every node: what was open is closed, what is new is refused, whatever is asked.
+            # On every node, open connections are closed immediately, and new ones are refused whatever the verb.
             with pytest.raises(errors.Unreachable):
                 old.request("DIGESTS")
             mine = Member(row["id"], "node-c", (c.address,), incarnation=int(time.time() * 1000) + 10**6)
@@ -111,7 +111,7 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
                             pytest.raises(errors.IdentityRefused, match="was revoked"):
                         connection.request(verb, *args, body=body)
             load.more(5)
-            # It runs and gossips on: nobody takes it back, and it sees for itself that nobody talks to it.
+            # The revoked node keeps gossiping, but is not readmitted, and eventually sees the others as dead.
             wait_until(lambda: set(c.states().values()) == {"alive", "dead"}, 60, "node-c is alone")
             load.more(5)
         assert load.failures == []
@@ -119,7 +119,7 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
             wait_until(lambda node=node: node.states() == {"node-a": "alive", "node-b": "alive"}, 60, "the two others")
             wait_until(lambda node=node: node.cli("status", check=False).returncode == 0, 120, f"{node.name} healthy")
         assert a.cli("get", "load 0", "-o", str(tmp_path / "back")).returncode == 0
-        # Durable: nobody who starts again lets it in, nor does it get in by starting again.
+        # The revocation is durable: restarting either side does not readmit the node.
         for node in (a, c):
             node.kill()
             node.start()
@@ -155,7 +155,7 @@ def test_a_clients_certificate_is_revoked_by_its_id(pair: Cluster, tmp_path: Pat
         assert len(eve.peers()) == 3
         done = a.cli("forget", "--revoke", granted["id"])
         assert granted["id"] in done.stdout
-        # Its open connection is closed, and a new one refused, on the other nodes, too.
+        # The client's open connection is closed and a new one is refused, on the other nodes too.
         with pytest.raises(errors.P2pfsError):
             eve.peers()
         with pytest.raises(errors.IdentityRefused, match="was revoked") as refused:
@@ -175,7 +175,7 @@ def test_a_revoked_seed_is_not_talked_to_and_does_not_start_where_it_knows(pair:
     a, b, c = pair
     c.kill()
     id = b.json("forget", "--revoke", "node-a")[0]["id"]
-    # With nobody left to talk to it looks for its seed.
+    # With no peers left, node-b contacts its seed.
     wait_until(lambda: f"seed {a.address}: {a.address}: {id} was revoked" in b.log(), 60, "node-b refuses its seed")
     a.kill()
     (a.data_dir / "revoked").write_text(f"{id}\n")

@@ -1,4 +1,4 @@
-"""The cluster's secret is replaced as docs/SECURITY.md says, while everybody goes on storing and getting."""
+"""Rotates the cluster secret as docs/SECURITY.md describes, while clients keep storing and reading."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from tests.sockets import material
 
 OLD, NEW = "1" * 64, "2" * 64
 ROUNDS = 2
-"""That each worker makes with each state of the secrets."""
+"""The number of rounds that each worker completes at each stage of the rotation."""
 WAIT_S = 60.0
 
 
 class Worker:
-    """Somebody who does the same thing over and over; `failures` is what went wrong."""
+    """Repeats one step in a thread, and collects its errors in `failures`."""
 
     def __init__(self, step: Callable[[], None]) -> None:
         self.begun = self.done = 0
@@ -54,7 +54,7 @@ class Worker:
 
 
 class Load:
-    """Three nodes, each with a user who stores there and gets at the next one; and two users from afar."""
+    """A local client on each of three nodes, which stores there and reads at the next, plus two remote clients."""
 
     def __init__(self, nodes: Cluster, folder: Path) -> None:
         self._nodes = nodes
@@ -87,7 +87,7 @@ class Load:
             assert len(client.peers()) == 3
 
     def copy_client(self) -> None:
-        """A node's folder for clients, to where the clients from afar look for it; in one step."""
+        """Atomically replace the remote clients' credentials with a copy of a node's `client` directory."""
         self._folders += 1
         fresh = self.certificates.with_name(f"client-{self._folders}")
         shutil.copytree(self._nodes[0].data_dir / "client", fresh)
@@ -96,7 +96,7 @@ class Load:
         os.replace(link, self.certificates)
 
     def go_on(self) -> None:
-        """Until each worker has made some more rounds."""
+        """Wait until each worker has completed ROUNDS more rounds, and check that none has failed."""
         wanted = [worker.done + ROUNDS for worker in self.workers]
         wait_until(
             lambda: all(worker.done >= count for worker, count in zip(self.workers, wanted, strict=True)), WAIT_S,
@@ -113,7 +113,7 @@ class Load:
 
 
 class _Pipe:
-    """What `store` reads from a pipe."""
+    """A file object that `store` reads like a pipe."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -145,7 +145,7 @@ def write(node: Node, *secrets: str) -> None:
 
 
 def hand_round(cluster: Cluster, *secrets: str, each: Callable[[], object] = lambda: None) -> None:
-    """One step of the procedure, on one node after the other."""
+    """Install these secrets and reload, one node at a time."""
     for node in cluster:
         write(node, *secrets)
         before = node.log().count("configuration reloaded")
@@ -155,7 +155,7 @@ def hand_round(cluster: Cluster, *secrets: str, each: Callable[[], object] = lam
 
 
 def knock(node: Node, folder: Path, secret: str, *, role: str) -> Connection:
-    """A connection of somebody who knows a secret; he takes any node of either for the right one."""
+    """Connect with a certificate derived from `secret`, trusting nodes with either the old or the new secret."""
     files = material(folder, secret, accepts=(OLD, NEW), role=role)
     return connect(node.address, tls.client_context(*files.files), 10.0, None)
 
@@ -172,15 +172,15 @@ def test_no_request_fails_and_the_old_secret_is_worth_nothing_afterwards(
         for intruder in intruders:
             intruder.request("STATUS")
         hand_round(nodes, OLD, NEW, each=load.go_on)
-        load.copy_client()  # trusts both
+        load.copy_client()  # trusts both CAs
         hand_round(nodes, NEW, OLD, each=load.go_on)
-        load.copy_client()  # is of the new secret
+        load.copy_client()  # has a certificate from the new secret
         copied = time.monotonic()
-        # Programs take up the new certificate by themselves, within AGE_S.
+        # Clients pick up the new certificate on their own, within AGE_S.
         wait_until(lambda: time.monotonic() > copied + 2 * pool.AGE_S, 60, "connections are renewed")
         load.go_on()
         for intruder in intruders:
-            intruder.request("STATUS")  # to the last he is a member
+            intruder.request("STATUS")  # the old secret is accepted until the last step
         hand_round(nodes, NEW, each=load.go_on)
         for intruder in intruders:
             with pytest.raises(errors.Unreachable), contextlib.closing(intruder):

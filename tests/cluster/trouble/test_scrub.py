@@ -1,4 +1,4 @@
-"""Bit rot on the disk of a real node: the scrub finds it, the audit heals it, and nobody who reads notices."""
+"""Bit rot on a real node's disk: the scrub detects it, the audit repairs it, and readers are unaffected."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ DAY_S = 86_400
 
 
 def scrub(node: Node, *, wait: bool = True) -> dict[str, Any]:
-    """What a scrub of everything on this node's disk found."""
+    """Scrub the node's whole disk, and return the report."""
     report: dict[str, Any] = node.json("scrub", *(["--wait"] if wait else []), check=False)[0]
     return report
 
@@ -36,12 +36,12 @@ def is_good(path: Path) -> bool:
 
 
 def quarantined(node: Node) -> list[str]:
-    """The names of the blocks of which bad copies were put aside."""
+    """Return the names of the quarantined blocks."""
     return sorted(path.name.partition(".")[0] for path in (node.data_dir / "quarantine").iterdir())
 
 
 def rewrite(path: Path, data: bytes) -> None:
-    """Other bytes under the same name, from one moment to the next: who reads meanwhile meets one damage, not two."""
+    """Replace a file's content atomically, so that a concurrent reader sees only one kind of damage."""
     aside = path.parents[2] / "aside"
     aside.write_bytes(data)
     aside.replace(path)
@@ -71,7 +71,7 @@ DAMAGES: dict[str, Callable[[Path], None]] = {
 
 @contextmanager
 def reading(node: Node, contents: dict[str, bytes]) -> Iterator[None]:
-    """All files are read through a node, again and again, while the body runs; each read must be right."""
+    """Read all files through a node repeatedly while the body runs, and check every result."""
     is_over = threading.Event()
     problems: list[str] = []
     reads = 0
@@ -102,7 +102,7 @@ def reading(node: Node, contents: dict[str, bytes]) -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def contents(cluster: Cluster, tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
-    """Some small files and one of several MiB, stored; name to content."""
+    """Store some small files and one of several MiB, and return their contents by name."""
     folder = tmp_path_factory.mktemp("files")
     found = {f"small-{number}": random.randbytes(300 + number) for number in range(30)}
     found["large"] = random.randbytes(7 * 1024 * 1024 + 5)
@@ -126,7 +126,7 @@ def test_what_rotted_is_put_aside_and_comes_back_and_readers_never_notice(
         for damage, path in zip(DAMAGES.values(), victims, strict=True):
             damage(path)
         report = scrub(b)
-        # A reader may have met, and healed, one of them before the scrub did; a put may have replaced one.
+        # A reader may have found and repaired a block before the scrub did, and a put may have replaced one.
         assert report["healed_blocks"] == report["bad_blocks"] <= len(victims)
         assert b.metric("p2pfs_blocks_corrupt_total") >= report["bad_blocks"] > 0
         assert report["is_done"]
@@ -164,12 +164,12 @@ def test_a_vanished_block_comes_back_by_an_audit(cluster: Cluster, contents: dic
 
 
 def test_a_second_scrub_joins_the_first(tmp_path: Path) -> None:
-    """At a rate at which the first is far from its end when the second comes."""
+    """The rate limit keeps the first scrub running until the second is requested."""
     (tmp_path / "file").write_bytes(random.randbytes(4 * 1024 * 1024))
     with Cluster(tmp_path, 1, repair__rate="1MiB") as cluster:
         node = cluster[0]
         node.cli("store", str(tmp_path / "file"))
-        # By a client here: a process of the CLI may take as long to start as the first scrub to end.
+        # Use the client library, because starting the CLI may take as long as the first scrub.
         with Client(str(node.control)) as client:
             assert client.scrub().is_done is False
             assert client.scrub(wait=True).is_done is True
@@ -207,14 +207,14 @@ def test_what_was_verified_survives_a_kill(cluster: Cluster, contents: dict[str,
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 def test_each_flipped_byte_of_each_file_of_a_small_store_is_found_and_healed(tmp_path: Path) -> None:
-    """A directory with one small file: a leaf and a branch on each of two nodes."""
+    """The data is a directory with one small file: one leaf and one branch on each of two nodes."""
     source = tmp_path / "source"
     source.mkdir()
     (source / "file").write_bytes(random.randbytes(100))
     with Cluster(tmp_path, 2, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         a, b = cluster
         a.cli("store", str(source))
-        b.cli("audit", "--wait")  # so that it looks at the new pin before a flip, and the scrub alone finds those
+        b.cli("audit", "--wait")  # audit the new pin before any flip, so that only the scrub finds the damage
         files = block_files(b)
         assert len(files) == 2
         flips = 0

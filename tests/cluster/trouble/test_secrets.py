@@ -1,4 +1,4 @@
-"""No secret is ever shown, whatever happens: in logs, output, errors, process arguments, metrics or answers."""
+"""No secret ever appears in logs, output, errors, process arguments, metrics or responses."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.sockets import material
 
 OURS, NEXT, THEIRS = (secrets.token_hex(32) for _ in range(3))
 BAD = "too-short-for-a-secret-" + secrets.token_hex(2)
-"""What is refused is not quoted, either."""
+"""An invalid secret, which must not be quoted in errors either."""
 
 CRASHES = """
 import p2pfs.patched, runpy, sys
@@ -41,7 +41,7 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 
 
 class Seen:
-    """Everything that was to be seen from outside, with where."""
+    """All externally visible output, each piece with its source."""
 
     def __init__(self) -> None:
         self.texts: list[tuple[str, bytes]] = []
@@ -50,25 +50,25 @@ class Seen:
         self.texts.append((where, text if isinstance(text, bytes) else text.encode()))
 
     def run(self, *words: str, typed: str = "", **environment: str) -> int:
-        """A command of `p2pfs-node` that ends by itself; its exit code."""
+        """Run a `p2pfs-node` command that exits on its own, record its output, and return its exit code."""
         done = run(NODE, *words, timeout=60, input=typed, env={**os.environ, **environment})
-        # With --print-config the secret is printed as `(set)`, or it is a leak.
+        # --print-config must show the secret as `(set)`.
         self.add(" ".join(words), done.stdout + done.stderr)
         return done.returncode
 
     def leaks(self, hidden: dict[str, bytes]) -> list[tuple[str, str]]:
-        """Which of these are where."""
+        """Return (label, source) for each secret that appears in the output."""
         return [(what, where) for where, text in self.texts for what, secret in hidden.items() if secret in text]
 
 
 def key_of(path: Path) -> bytes:
-    """The part of a PEM that is the key."""
+    """Return the first line of key material in a PEM file."""
     return path.read_bytes().splitlines()[1]
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Two nodes, whose one verb crashes with all that it knows in its text, and a stranger with another secret."""
+    """Two nodes whose STAT handler crashes with all its state in the message, and a third node with another secret."""
     (tmp_path / "crashes.py").write_text(CRASHES)
     options = {"cluster__secret": "", "cluster__replicas": "1", "cluster__write_quorum": "1", "log__level": "debug"}
     cluster = Cluster(tmp_path, 3, **options)
@@ -89,7 +89,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 def work(seen: Seen, node: Node, folder: Path) -> None:
-    """What users do, and what goes wrong then."""
+    """Run common user commands, including some that fail."""
     (folder / "file").write_bytes(b"hello")
     for words in (
         ["store", "--name=kept", f"{folder / 'file'}"], ["ls"], ["cat", "kept"], ["stat", "kept"], ["explain", "kept"],
@@ -107,7 +107,7 @@ def work(seen: Seen, node: Node, folder: Path) -> None:
 
 
 def garbage(seen: Seen, node: Node, folder: Path) -> None:
-    """Lines that are none, over TLS and the control socket; a handshake that fails."""
+    """Send malformed requests over TLS, and plain text that fails the handshake."""
     context = tls.client_context_from_dir(str(folder / "eve"))
     with socket.create_connection(split_address(node.address), timeout=60) as plain, \
             context.wrap_socket(plain) as secure:
@@ -122,7 +122,7 @@ def garbage(seen: Seen, node: Node, folder: Path) -> None:
 
 
 def tokens(seen: Seen, node: Node, folder: Path) -> list[str]:
-    """Invitations taken up, altered, used twice, typed wrongly: what each side says of it, and writes. The tokens."""
+    """Join with valid, altered, reused and mistyped invitations, recording output and files. Returns the tokens."""
     often, once = (str(node.json("invite", *words)[0]["token"]) for words in ([], ["--once"]))
     altered = often[:60] + ("a" if often[60] != "a" else "b") + often[61:]
     for number, (token, code) in enumerate((
@@ -140,7 +140,7 @@ def tokens(seen: Seen, node: Node, folder: Path) -> list[str]:
 
 
 def reloads(node: Node) -> None:
-    """SIGHUP with a second secret, with one that is none, with a file that others can read; a dump of all greenlets."""
+    """Reload with a second secret, an invalid one, and a world-readable file. Then dump all greenlets."""
     path = Path(node.options["cluster.secret_file"])
     for text, mode, says in (
         (f"{OURS}\n{NEXT}\n", 0o600, "configuration reloaded"), (f"{OURS}\n{BAD}\n", 0o600, "invalid secret"),
@@ -155,7 +155,7 @@ def reloads(node: Node) -> None:
 
 
 def commands(seen: Seen, folder: Path) -> None:
-    """`p2pfs-node` asked to print and check, rightly and wrongly."""
+    """Make `p2pfs-node` print and check valid and invalid configurations."""
     config = folder / "node.ini"
     for section in (
         f"secret = {OURS}", f"secret = {BAD}", f"secrte = {OURS}", f"secret {OURS}", f"secret: {OURS}",
@@ -212,7 +212,7 @@ def test_a_secret_is_never_shown(cluster: Cluster, tmp_path: Path) -> None:
     hidden |= {f"a token from {token[50:]}": token[-60:].encode() for token in given}
     hidden["the client's key"] = key_of(tmp_path / "eve" / "key.pem")
     assert seen.leaks(hidden) == []
-    # The test looks where it should: the crash is there, with what it knew; both logs have their debug lines.
+    # Confirm that the test exercised what it should: the crash was logged with its state, and debug logging is on.
     assert "ZeroDivisionError" in node.log()
     assert "(set)" in node.log()
     assert any(json.loads(line)["level"] == "debug" for line in other.log().splitlines())
@@ -238,7 +238,7 @@ def test_loose_keys_stop_the_start_with_the_command_that_mends_them(tmp_path: Pa
 
 
 def with_own_authority(node: Node, folder: Path) -> Path:
-    """Have it use files as an operator's own authority makes them; the key's."""
+    """Configure the node with files from an external CA, and return the path of its key."""
     files = material(folder)
     Path(files.key).chmod(0o600)
     del node.options["cluster.secret"]
@@ -248,7 +248,7 @@ def with_own_authority(node: Node, folder: Path) -> Path:
 
 @pytest.mark.parametrize("name", ["secret_file", "identity.pem", "tls_key"])
 def test_a_reload_with_a_loose_file_is_refused_and_the_node_goes_on_as_it_was(tmp_path: Path, name: str) -> None:
-    """Old secret, old connections, old settings; and the command that it names mends it."""
+    """The old secret, connections and settings stay in force, and the command in the error fixes the problem."""
     cluster = Cluster(tmp_path, 1, cluster__replicas="1", cluster__write_quorum="1")
     with contextlib.closing(cluster):
         node = cluster[0]

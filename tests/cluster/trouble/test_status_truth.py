@@ -1,5 +1,4 @@
-"""What `status` and `explain` say, against a census that is taken by walking the disks (devtools.harness.disk_census).
-"""
+"""Compares the output of `status` and `explain` with a census of the disks (devtools.harness.disk_census)."""
 
 from __future__ import annotations
 
@@ -27,7 +26,7 @@ OPTIONS = {
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes, two copies, and nobody's shards are taken over within the test."""
+    """Three nodes with two replicas. No node's shards are taken over during a test."""
     with Cluster(tmp_path, 3, **OPTIONS) as nodes:
         yield nodes
 
@@ -49,7 +48,7 @@ def store(node: Node, folder: Path, name: str, copies: int = 2, size: int = 3000
 
 
 class Census(NamedTuple):
-    """Blocks and bytes, as the field of STATUS's `health` that begins so: by the copies on some disks."""
+    """(blocks, bytes) in each replication state, named after the fields of `health` in STATUS."""
 
     live: tuple[int, int]
     below: tuple[int, int]
@@ -58,7 +57,7 @@ class Census(NamedTuple):
 
 
 def census(cluster: Cluster, kept: Sequence[Kept]) -> Census:
-    """What the disks of the nodes that run hold of these files, whose blocks all differ."""
+    """Count the replicas of these files on the running nodes' disks. The files must not share blocks."""
     everywhere = [disk_census.Truth().disk(node.data_dir) for node in cluster]
     reached = [disk_census.Truth().disk(node.data_dir) for node in cluster.running()]
     rows: list[tuple[int, int, int]] = []
@@ -85,7 +84,7 @@ def status(node: Node) -> Status:
 
 
 def told(found: Status) -> Census:
-    """The same from STATUS."""
+    """Return the census that a STATUS response reports."""
     health = found.health
     assert health is not None
     return Census(
@@ -96,7 +95,7 @@ def told(found: Status) -> Census:
 
 
 def wait_told(nodes: Sequence[Node], expected: Census, verdict: str) -> None:
-    """Until all these nodes say that, with the exit code that belongs to it."""
+    """Wait until all these nodes report this census and verdict, and check the exit code of `status`."""
     for node in nodes:
         def agrees(node: Node = node) -> bool:
             found = status(node)
@@ -112,7 +111,7 @@ def wait_told(nodes: Sequence[Node], expected: Census, verdict: str) -> None:
 
 
 def explained(node: Node, kept: Kept) -> tuple[dict[str, set[str]], dict[str, Any]]:
-    """The names of the holders of each block, and what they add up to."""
+    """Return the names of each block's holders according to `explain`, and its summary."""
     done = node.cli("--json", "explain", str(kept.cid), check=False)
     *rows, end = map(json.loads, done.stdout.splitlines())
     assert done.returncode == (1 if end["below_wanted"] else 0)
@@ -125,7 +124,7 @@ def on_disks(nodes: Sequence[Node], cids: Sequence[str]) -> dict[str, set[str]]:
 
 
 def assert_explained(cluster: Cluster, kept: Kept) -> dict[str, Any]:
-    """Every running node names exactly the holders that the disks show; what one of them adds them up to."""
+    """Check that every running node lists exactly the holders that the disks show. Returns one node's summary."""
     for node in cluster.running():
         holders, end = explained(node, kept)
         assert holders == on_disks(cluster.running(), list(holders))
@@ -149,7 +148,7 @@ def test_healthy_then_copies_of_a_killed_node_are_missed_then_healthy_again(clus
         assert assert_explained(cluster, file)["unreachable"] == []
     c.kill()
     hurt = census(cluster, kept)
-    assert 0 < hurt.single[0] < hurt.below[0]  # of the file with three copies two are left
+    assert 0 < hurt.single[0] < hurt.below[0]  # the file with three replicas still has two
     wait_told([a, b], hurt, "at-risk")
     found = status(b)
     assert found.left_bytes == hurt.below[1]
@@ -191,7 +190,7 @@ def test_lost_names_the_pin_and_the_bytes_until_it_is_stored_again(cluster: Clus
         if path:
             path.unlink()
     codes = [node.cli("audit", "--wait", check=False).returncode for node in cluster]
-    assert codes.count(1) == 2  # its two owners tell that they cannot fetch it
+    assert codes.count(1) == 2  # both owners report that they cannot fetch the block
     lost = (1, size)
     wait_told([a, b, c], Census(live, lost, (0, 0), lost), "lost")
     for node in cluster:
@@ -199,7 +198,7 @@ def test_lost_names_the_pin_and_the_bytes_until_it_is_stored_again(cluster: Clus
         assert found.health is not None and (found.health.lost_blocks, found.health.silent_blocks) == (1, 0)
         assert found.lost_pins is not None
         assert [tuple(pin) for pin in found.lost_pins] == [(hurt.cid, "hurt", *lost)]
-        assert found.time_to_go_s is None  # it does not come back by itself
+        assert found.time_to_go_s is None  # repair cannot recover it
         shown = node.cli("status", check=False).stdout
         assert shown.startswith("lost") and str(hurt.cid) in shown
     end = assert_explained(cluster, hurt)
@@ -238,7 +237,7 @@ def test_what_only_a_stopped_node_holds_is_out_of_reach_and_not_lost(cluster: Cl
     assert found.health is not None
     assert (found.health.silent_blocks, found.health.silent_bytes) == hurt.none
     assert found.health.lost_blocks == 0 and found.lost_pins == []
-    assert found.time_to_go_s is None  # nobody can know
+    assert found.time_to_go_s is None  # unknown, because it depends on the node's return
     assert any("bring back node-c" in reason for reason in found.reasons)
     assert "node-c" in assert_explained(cluster, kept[0])["advice"]
     c.start()
@@ -258,7 +257,7 @@ def test_bytes_left_and_time_to_go_fall_to_nothing_while_it_is_repaired(tmp_path
         def is_repaired() -> bool:
             found = status(b)
             assert found.health is not None and found.left_bytes is not None
-            assert found.left_bytes <= hurt.below[1] + 256 * KIB * 3  # those that are on their way
+            assert found.left_bytes <= hurt.below[1] + 256 * KIB * 3  # allow for blocks in flight
             if found.left_bytes and found.time_to_go_s is not None:
                 seen.append((found.left_bytes, found.time_to_go_s))
             return bool(seen) and not found.left_bytes
@@ -268,7 +267,7 @@ def test_bytes_left_and_time_to_go_fall_to_nothing_while_it_is_repaired(tmp_path
         assert seen[-1][1] < max(time_to_go_s for _, time_to_go_s in seen)
         again = census(cluster, kept)
         assert (again.live, again.below) == (hurt.live, (0, 0))
-        wait_told([a, b], again, "degraded")  # node-c is away still
+        wait_told([a, b], again, "degraded")  # node-c is still dead
         a.cli("forget", "node-c")
         wait_told([a, b], again, "healthy")
         assert status(a).time_to_go_s == 0.0

@@ -1,4 +1,4 @@
-"""Nodes and commands that were started as not everybody starts them: without standard streams, in an old locale."""
+"""Nodes and commands in unusual environments: no standard streams, a legacy locale, long paths, few descriptors."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, clean_environment
 
 OLD_LOCALE = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0"}
-"""As a locale of Latin-1 would be, which few machines have to test with: file names are not UTF-8."""
+"""Makes file names non-UTF-8, like a Latin-1 locale, which few test machines have installed."""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""A member behind a firewall that lets it out and nobody in: it lends the others connections, and is as good as any."""
+"""A member behind a firewall that blocks inbound connections works as a full member, through reverse dialing."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Node and command with every warning an error, and Python's development mode: nothing is deprecated, nothing leaks.
+"""Runs the node and the CLI in Python's development mode with warnings as errors, to find deprecations and leaks.
 
-`ResourceWarning` is among them: a file or socket that nobody closed. What a destructor raises is only printed, so that
-the output is looked at as well.
+This includes `ResourceWarning` for unclosed files and sockets. Exceptions in destructors are only printed, so the
+output is checked as well.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import pytest
 from devtools.harness.cluster import CLI, Cluster, wait_until
 
 STRICT = {"PYTHONWARNINGS": "error", "PYTHONDEVMODE": "1"}
-"""As `python -W error -X dev`, for the processes that a process starts, too."""
+"""Equivalent to `python -W error -X dev`, but inherited by child processes."""
 BAD = re.compile(r"(?i)warning:|exception ignored|traceback|never retrieved|unclosed")
 
 

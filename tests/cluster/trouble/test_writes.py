@@ -1,4 +1,4 @@
-"""What a node and a client write, as the kernel sees it (strace): nothing outside the folders that they were given."""
+"""Uses strace to check that nodes and clients write nothing outside the directories that they were given."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NOT_FILES = re.compile(r"/dev/(null|urandom)|/proc/(self|thread-self|\d+)/.*|ano
 
 
 def may_trace() -> bool:
-    """Is strace installed, and allowed to trace?"""
+    """Report whether strace is installed and permitted to trace."""
     return shutil.which("strace") is not None and subprocess.run(
         ["strace", "-o", os.devnull, "true"], capture_output=True, check=False,
     ).returncode == 0
@@ -37,7 +37,7 @@ traced = pytest.mark.skipif(not may_trace(), reason="strace is not installed, or
 
 
 def unfinished_joined(text: str) -> str:
-    """The trace with calls that another thread interrupted on one line."""
+    """Rejoin the calls that strace split over two lines because another thread interrupted them."""
     begun: dict[tuple[str, str], str] = {}
     lines = []
     for line in text.splitlines():
@@ -51,7 +51,7 @@ def unfinished_joined(text: str) -> str:
 
 
 def written(trace: Path, cwd: Path) -> set[Path]:
-    """Every path that was opened for writing, made, renamed, changed or removed, or tried to be."""
+    """Return every path that the process tried to open for writing, create, rename, modify or remove."""
     process = trace.read_text().split(maxsplit=1)[0]
     wait_until(lambda: re.search(EXIT.format(process), trace.read_text()), 60, "the trace is complete")
     paths = set()
@@ -70,7 +70,7 @@ def written(trace: Path, cwd: Path) -> set[Path]:
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # what pip compiled is not compiled again by a service
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")  # an installed service does not recompile what pip compiled
     node = Node(tmp_path, "node", {"storage.reserve_free": "0", "cluster.secret": "s" * 64})
     yield node
     node.kill()

@@ -1,4 +1,4 @@
-"""Real nodes whose wall clocks are shifted by libfaketime: one wrong clock deletes nothing."""
+"""Shifts the wall clocks of real nodes with libfaketime, and checks that one wrong clock never causes a deletion."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Member:
 
 
 class Data:
-    """One of each kind that goes within 31 days."""
+    """An object, a locked version, a multipart upload and a pin, all of which expire within 31 days."""
 
     def __init__(self, member: Member, name: str) -> None:
         self.name = name
@@ -99,7 +99,7 @@ def running(folder: Path, size: int) -> Iterator[list[Member]]:
 def test_each_of_three_clocks_jumps_in_turn_and_then_all_agree(tmp_path: Path) -> None:
     with running(tmp_path, 3) as members:
         written = [Data(member, member.node.name) for member in members]
-        for wrong in members:  # so the leader is among them
+        for wrong in members:  # this includes the leader
             wrong.clock.shift(40 * DAY_S)
             written[0].assert_kept(wrong)
             for member in members:
@@ -107,7 +107,7 @@ def test_each_of_three_clocks_jumps_in_turn_and_then_all_agree(tmp_path: Path) -
             written[0].assert_kept(wrong)
             wrong.clock.shift(0)
             wrong.await_healthy()
-        # Certificates are not valid yet for this node, so it goes on over the connections that are open.
+        # Certificates are not yet valid by this node's clock, so it relies on its open connections.
         members[2].clock.shift(-40 * DAY_S)
         members[2].await_problem("the clock of node-c is 40 d behind the majority")
         written.append(Data(members[2], "behind"))

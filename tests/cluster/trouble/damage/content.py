@@ -1,4 +1,4 @@
-"""What the nodes store, and the check that every way to read it gives that or a clear error."""
+"""The stored test data, and the check that every way of reading it gives the right bytes or a clear error."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LARGE, SMALL = 1_200_000, 3000
 
 
 class Unreadable(Exception):
-    """A node gave an error in place of an answer. A wrong answer is an AssertionError."""
+    """A node responded with an error. A wrong response raises AssertionError instead."""
 
 
 def door_of(node: Node) -> S3Client:
@@ -26,20 +26,20 @@ def door_of(node: Node) -> S3Client:
 
 
 class Content:
-    """Pins and objects, written in two rounds. An older copy of a file is from between the rounds."""
+    """Pins and objects, written in two rounds. The older version of a data file is saved between the rounds."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
         self._chance = random.Random(28)
         self.pins: dict[str, bytes] = {}
         self.objects: dict[str, bytes] = {}
-        """By BUCKET/KEY."""
+        """Keyed by BUCKET/KEY."""
         self.versions: dict[str, bytes] = {}
-        """Of `history/stored-versioned`, by id."""
+        """The versions of `history/stored-versioned`, by version ID."""
         self.unwanted: set[str] = set()
         """File names of blocks that were removed or overwritten."""
         self.targets: list[str] = []
-        """File names of some wanted blocks of each kind."""
+        """File names of some live blocks of each kind."""
 
     def write_first(self, node: Node) -> None:
         make_key(node.control)
@@ -47,7 +47,7 @@ class Content:
         for bucket in ("plain", "history"):
             assert door("PUT", f"/{bucket}").status == 200
         assert door("PUT", "/history", VERSIONING, {"versioning": ""}).status == 200
-        # Pages that the second round leaves alone: after kill -9, the others are superseded by the write-ahead log.
+        # Fill pages that the second round does not touch: after kill -9, the write-ahead log supersedes the others.
         with Client(str(node.control)) as client:
             for name in (f"stored-bulk-{number}-{'x' * 700}" for number in range(10)):
                 self.pins[name] = self.objects[f"plain/{name}"] = data = self._chance.randbytes(100)
@@ -88,7 +88,7 @@ class Content:
             client.revoke(client.grant(name, self._folder / f"revoked-{name}", role="read", expires_s=86400).id)
 
     def read_all(self, node: Node, with_s3: bool) -> list[str]:
-        """The errors that the node gives. Raises AssertionError on a wrong answer."""
+        """Read everything, and return the errors that the node gave. Raises AssertionError on a wrong response."""
         failures = []
         for read in (self._read_pins, self._read_objects, *([self._read_by_s3] if with_s3 else [])):
             try:
@@ -100,7 +100,7 @@ class Content:
             except (errors.P2pfsError, Unreadable, OSError, http.client.HTTPException) as error:
                 failures.append(f"{node.name}: {error!r}")
                 if read == self._read_objects and isinstance(error, errors.Unready):
-                    break  # S3 would wait as long for a leader
+                    break  # S3 would wait just as long for a leader
         return failures
 
     def _read_pins(self, node: Node) -> None:
@@ -152,7 +152,7 @@ def _ok(answer: Answer) -> Answer:
 
 
 def _compare(node: Node, wanted: dict[str, bytes], read: Callable[[str], bytes]) -> None:
-    """All are tried, so that one lost block hides no wrong answer."""
+    """Compare every item even after an error, so that a lost block cannot hide a wrong response."""
     failure = None
     for name, data in wanted.items():
         try:

@@ -1,4 +1,4 @@
-"""The kinds of damage to one file. Each is aimed at live content: free space would prove nothing."""
+"""Ways to damage one file. Each targets live content, because damaging free space would prove nothing."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from pathlib import Path
 KINDS = ("missing", "empty", "truncated", "zeroed", "flipped", "older")
 PAGE = 4096
 MARK = b"stored-"
-"""In the name of every pin and object, so that their records can be found in a database."""
+"""Part of the name of every pin and object, so that their records can be found in a database file."""
 _INTERIOR = (2, 5)
 """Types of b-tree pages; the layouts are those of sqlite.org/fileformat.html."""
 _WAL_HEADER, _FRAME_HEADER = 32, 24
 
 
 def damage(path: Path, kind: str, older: bytes | None, chance: random.Random) -> str:
-    """Damage the file in place, as a disk would; says what was done, or nothing when that would not change it."""
+    """Damage the file in place, as a disk would. Returns a description, or "" if the file would not change."""
     data = path.read_bytes()
     if kind == "missing":
         path.unlink()
@@ -61,7 +61,7 @@ def _number(data: bytes, at: int, length: int) -> int:
 
 
 def _frames(wal: bytes) -> dict[int, int]:
-    """Where the newest content of each page begins. Frames with another salt are left over from before a checkpoint."""
+    """Return the offset of each page's newest content. Frames with another salt are left from before a checkpoint."""
     return {
         _number(wal, at, 4): at + _FRAME_HEADER for at in range(_WAL_HEADER, len(wal) - PAGE, _FRAME_HEADER + PAGE)
         if wal[at + 8 : at + 16] == wal[16:24]
@@ -69,7 +69,7 @@ def _frames(wal: bytes) -> dict[int, int]:
 
 
 def _btree_pages(path: Path, data: bytes) -> Iterator[int]:
-    """The pages of all tables and indexes, as the file has them without its log."""
+    """Yield the page numbers of all tables and indexes, ignoring the write-ahead log."""
     with contextlib.closing(sqlite3.connect(f"{path.as_uri()}?immutable=1", uri=True)) as db:
         pages = [root for root, in db.execute("SELECT rootpage FROM sqlite_master WHERE rootpage")]
     while pages:
@@ -80,7 +80,7 @@ def _btree_pages(path: Path, data: bytes) -> Iterator[int]:
 
 
 def _cells(data: bytes, start: int) -> list[range]:
-    """The records of the b-tree page at `start`; none for any other page."""
+    """Return the byte ranges of the cells of the b-tree page at `start`; none for other kinds of page."""
     if data[start] not in (*_INTERIOR, 10, 13):
         return []
     pointers = start + (12 if data[start] in _INTERIOR else 8)

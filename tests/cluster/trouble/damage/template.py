@@ -1,4 +1,4 @@
-"""A cluster whose data directories are built once, and put back in place before each case."""
+"""A cluster whose data directories are built once and restored before each test case."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _OLD_S = 2 * 24 * 3600
 
 
 class Saved(NamedTuple):
-    """One file."""
+    """The content and metadata of one file."""
 
     data: bytes
     stat: os.stat_result
@@ -50,13 +50,13 @@ class Template:
             self.cluster.start()
             self.content.write_second(self.cluster[0])
             self.current = self._stop_both_ways()
-        # A node takes a database with another inode, or a `format` with another ctime, for a copy.
+        # A node treats its data as copied if a database has another inode, or `format` another ctime.
         self._inodes = {node.data_dir / "ledger.sqlite": folder / f"{node.name}.inode" for node in self.cluster}
         for path, link in self._inodes.items():
             link.hardlink_to(path)
 
     def _stop_both_ways(self) -> dict[str, dict[Path, Saved]]:
-        """The files after kill -9, and after another start and a clean stop."""
+        """Return the files as they are after kill -9, and after a restart followed by a clean stop."""
         if self.replicas > 1:
             with Client(str(self.cluster[0].control)) as client:
                 client.invite(lasts_s=86400)
@@ -90,12 +90,12 @@ class Template:
 
     @property
     def is_taken_for_a_copy(self) -> bool:
-        """A case has written `format`, whose ctime cannot be put back."""
+        """Whether a case has rewritten `format`, whose ctime cannot be restored."""
         formats = {path: saved for path, saved in self.current["stopped"].items() if path.name == "format"}
         return any(not it.exists() or it.stat().st_ctime_ns != saved.stat.st_ctime_ns for it, saved in formats.items())
 
     def restore(self, stop: str) -> None:
-        """Put every file back as it was after that kind of stop, and add a block that is garbage."""
+        """Restore every file to its state after this kind of stop, and add one garbage block."""
         wanted = self.current[stop]
         for path in self.files():
             if path.name != "format" or path.read_bytes() != wanted[path].data:
@@ -112,7 +112,7 @@ class Template:
                 os.utime(path, ns=(stat.st_atime_ns, stat.st_mtime_ns))
 
     def add_superseded(self, nodes: list[Node]) -> None:
-        """As if they had just discarded a history. Such a file exists for seconds, and makes `status` unhealthy."""
+        """Add the file that discarding a history leaves. It normally lasts seconds, and makes `status` unhealthy."""
         for node in nodes:
             older = self.older["stopped"][node.data_dir / "ledger.sqlite"]
             _write(node.data_dir / "superseded" / "0123456789abcdef.sqlite", older.data)
@@ -126,7 +126,7 @@ class Template:
         return [path for node in self.cluster for path in node.data_dir.glob("blocks/*/*")]
 
     def count_replicas(self) -> Counter[str]:
-        """Intact replicas of each wanted block, as far as so many are wanted."""
+        """Count the intact replicas of each live block, up to the configured replica count."""
         found = Counter(it.name for it in self._blocks() if hashlib.sha256(it.read_bytes()).hexdigest() == it.name)
         unwanted = {*self.content.unwanted, garbage_of(self.cluster[0]).name}
         return Counter({name: min(count, self.replicas) for name, count in found.items() if name not in unwanted})
@@ -143,7 +143,7 @@ def _write(path: Path, data: bytes) -> None:
 
 
 def _plant(node: Node) -> None:
-    """Files that only rare events leave, and that no node reads."""
+    """Create files that only rare events leave behind, and that no node reads."""
     _write(node.data_dir / "temp" / "3" / "17", os.urandom(100))
     _write(node.data_dir / "quarantine" / f"{'3fa9' * 16}.1750000000", os.urandom(100))
     write_snapshot(node.data_dir / "catalog-dropped-1750000000000.jsonl", [], 0)

@@ -1,7 +1,7 @@
-"""Every file of a data directory, through every kind of damage, on a lone node, on one of three and on all three.
+"""Applies every kind of damage to every file of a data directory: on a lone node, on one of three, and on all three.
 
-No wanted block is deleted, no wrong answer is given, and `status` is healthy only if everything can be read. A sample
-runs by default; `make test-damage` runs all cases, and DAMAGE_SEED chooses other places for the damage.
+No live block may be deleted, no wrong response given, and `status` may be healthy only if everything is readable. A
+sample runs by default; `make test-damage` runs all cases, and DAMAGE_SEED selects other offsets for the damage.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ PLACES = ("lone", "one-of-three", "all-three")
 
 
 class Row(NamedTuple):
-    """Files that are damaged together. Several share a row only where the nodes must recover, so none hides another."""
+    """Files that are damaged together. Grouped only where the nodes must recover, so that none masks another."""
 
     patterns: tuple[str, ...]
     recovers: tuple[str, ...] = PLACES
-    """Where the nodes must, by themselves, become healthy, serve everything and collect garbage again."""
+    """The setups in which the nodes must become healthy, serve everything and collect garbage again without help."""
     stops: tuple[str, ...] = ()
-    """Each case runs after each of these. Empty: the files are the same after both, which take turns."""
+    """The kinds of stop that each case runs after. If empty, the files are the same after both, and cases alternate."""
     places: tuple[str, ...] = PLACES
 
 
@@ -53,12 +53,12 @@ ROWS = {
     "identity": Row(("identity.pem",), ()),
     "client-key": Row(("client/key.pem",), ()),
     "cluster": Row(("cluster",), (), places=PLACES[1:]),
-    "format": Row(("format",), ()),  # last: after it, a template has to be built again
+    "format": Row(("format",), ()),  # last, because the template must be rebuilt after it
 }
 WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss")
-"""A socket, and a file that only the operator makes and whose content is not read."""
+"""A socket, and a file that only the operator creates and whose content is never read."""
 DURING_A_REBUILD = ("ledger.sqlite.new",)
-"""Only a crash between two renames leaves it: tests/unit/store/meta/test_ledger_recovery.py damages it there."""
+"""Left only by a crash between two renames; tests/unit/store/meta/test_ledger_recovery.py covers damage to it."""
 
 
 class Case(NamedTuple):
@@ -114,7 +114,7 @@ def test_every_file_has_a_row_and_every_row_its_files(templates: Callable[[int, 
     known = [*patterns, *WITHOUT_CONTENT, *DURING_A_REBUILD]
     assert [name for name in {*real, *documented_files()} if not any(fnmatch(name, it) for it in known)] == []
     assert [pattern for pattern in patterns if not any(fnmatch(name, pattern) for name in real)] == [
-        "superseded/*"  # its cases make it
+        "superseded/*"  # created by its own cases
     ]
 
 
@@ -149,14 +149,14 @@ def test_damage(case: Case, templates: Callable[[int, bool], Template]) -> None:
 def test_a_node_without_its_members_does_not_take_itself_for_a_lone_one(
     names: list[str], templates: Callable[[int, bool], Template]
 ) -> None:
-    """The first node has no seeds, and here no other node runs that would call it."""
+    """The first node has no seeds, and no other node is running that could contact it."""
     template = templates(3, True)
     template.restore("stopped")
     node = template.cluster[0]
     for name in names:
         (node.data_dir / name).unlink()
     try:
-        for _ in range(2):  # nor does what it saves at a stop say so
+        for _ in range(2):  # the second start checks the state that the first one saved
             node.start()
             assert len(node.states()) == 3 or "any seed" in str(node.status()["reasons"])
             assert node.stop() == 0
@@ -180,7 +180,7 @@ def apply_damage(template: Template, case: Case, victims: list[Node], chance: ra
 
 
 def observe(template: Template, case: Case, gateway: Node) -> None:
-    """Start the nodes and use them. Only one is asked by S3: each gateway is another process to start."""
+    """Start the nodes and use them. Only one is read through S3, because each gateway is another process to start."""
     must_recover = case.place in ROWS[case.row].recovers
     nodes = start(template)
     assert len(nodes) == len(template.cluster.nodes) or not must_recover, "a node does not start"
@@ -194,7 +194,7 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
         return failures
 
     def judge(node: Node, failures: list[str]) -> None:
-        """After every node's first audit: before it, none is healthy anyway."""
+        """Check the verdict after every node's first audit; no node is healthy before that."""
         status = {}
 
         def is_settled() -> bool:
@@ -224,7 +224,7 @@ def collects(node: Node) -> bool:
 
 
 def start(template: Template) -> list[Node]:
-    """The nodes that run. The others have refused to, with a message."""
+    """Start all nodes and return those that run. The others must have exited with a clear error."""
     cluster = template.cluster
     for node in cluster:
         node.start(wait=False)
