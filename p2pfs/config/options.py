@@ -26,7 +26,7 @@ NAME_ALLOWED = "up to 63 letters, digits, dots, underscores and dashes"
 
 
 class HostDefault(NamedTuple):
-    """A default that depends on the machine: `shown` stands for it in what is printed for all machines."""
+    """A machine-dependent default. `shown` is its placeholder in machine-independent output."""
 
     shown: str
     compute: Callable[[Mapping[str, str]], str]
@@ -353,7 +353,7 @@ class Log:
 
 @dataclass(frozen=True)
 class Config:
-    """All options of a node, typed: `config.node.listen`. Made by `p2pfs.config.load`, changed by none."""
+    """All options of a node, typed and immutable: `config.node.listen`. Created by `p2pfs.config.load`."""
 
     node: Node = dataclasses.field(default_factory=Node)
     cluster: Cluster = dataclasses.field(default_factory=Cluster)

@@ -1,4 +1,6 @@
-"""The sealed format against Tink's own output, the keys against published vectors, and the parsers against anything."""
+"""Tests the encryption format against Tink's output and key derivation against published vectors, and fuzzes the
+parsers.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +74,7 @@ def agrees_with_tink(cipher: Cipher, case: dict[str, str]) -> None:
 
 
 def seal_by_pycryptodome(key: bytes, header: bytes, context: bytes, plain: bytes) -> bytes:
-    """The whole stream from the specification alone, with another AES, GCM and HKDF than OpenSSL's."""
+    """Encrypt a whole stream from the specification alone, with an AES, GCM and HKDF independent of OpenSSL."""
     derived = HKDF(key, 32, header[1:33], SHA256, context=context)
     step = SEGMENT_BYTES - TAG_BYTES
     text = bytes(HEADER_BYTES) + plain
@@ -209,13 +211,13 @@ def test_more_than_tink_takes_is_refused() -> None:
 
 def test_hkdf_is_that_of_rfc_5869() -> None:
     salt, info = bytes(range(13)), bytes.fromhex("f0f1f2f3f4f5f6f7f8f9")
-    assert segments.hkdf(b"\x0b" * 22, 42, salt, info) == bytes.fromhex(  # its first test case
+    assert segments.hkdf(b"\x0b" * 22, 42, salt, info) == bytes.fromhex(  # the RFC's first test case
         "3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf34007208d5b887185865"
     )
 
 
 def test_keys_of_a_key_file_and_a_passphrase_stay_as_they_were() -> None:
-    # What was stored must open: both as commit 2295955 derived them.
+    # Stored data must stay readable: these are the keys that commit 2295955 derived.
     assert keys.key_of_file(bytes(range(32)), b"salt" * 4).hex() == (
         "55992ad6e8e018a2eca503e791359ce13c7f3928259d39bd46d0a1110de64cb2"
     )
@@ -225,7 +227,7 @@ def test_keys_of_a_key_file_and_a_passphrase_stay_as_they_were() -> None:
 
 
 def test_scrypt_is_that_of_rfc_7914() -> None:
-    # Its third vector, of which this is the first half: r = 8, p = 1, N = 2^14.
+    # The first half of the RFC's third vector: r = 8, p = 1, N = 2^14.
     assert keys.key_of_passphrase(b"pleaseletmein", b"SodiumChloride", 14).hex() == (
         "7023bdcb3afd7348461c06cd81fd38ebfda8fbba904f8e3ea9b543f6545da1f2"
     )
@@ -378,5 +380,5 @@ def test_limits_of_an_index() -> None:
     ):
         with pytest.raises(errors.Malformed):
             rows(wrong)
-    with pytest.raises(errors.Malformed):  # a line without end is not gathered
+    with pytest.raises(errors.Malformed):  # an endless line is not buffered
         list(index.read_rows(iter([index.head_line()] + [b"x" * 1000] * 10**6)))

@@ -1,4 +1,4 @@
-"""A node in memory, a client of it, and an empty folder to work in."""
+"""Fixtures for client tests: an in-memory node, a client for it, and an empty working directory."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def client(node: FakeNode) -> Iterator[Client]:
 
 @pytest.fixture
 def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An empty current folder."""
+    """An empty working directory."""
     folder = tmp_path / "here"
     folder.mkdir()
     monkeypatch.chdir(folder)
@@ -37,7 +37,7 @@ def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 @pytest.fixture
 def run(node: FakeNode, tmp_path: Path) -> Runner:
-    """The command line as a process, in an empty folder."""
+    """Runs the CLI as a process in an empty directory."""
     folder = tmp_path / "here"
     folder.mkdir()
     return Runner(node, folder)

@@ -1,4 +1,4 @@
-"""A node for the client's tests: a thread behind a unix socket that speaks docs/PROTOCOL.md and keeps all in memory."""
+"""An in-memory node for client tests, which serves docs/PROTOCOL.md from threads over a Unix socket or TLS."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ Tree = bytes | Link | dict[bytes, Any]
 
 
 def cid_of(tree: Tree) -> str:
-    """A name for a tree: of the right form, from its content; not what real content would have."""
+    """Return a well-formed CID derived from the tree's content. It need not be the CID that a real node would compute.
+    """
     if isinstance(tree, bytes):
         codec, digest = 0x55, hashlib.sha256(tree).digest()
     else:
@@ -44,17 +45,17 @@ def cid_of(tree: Tree) -> str:
 
 
 def text(name: bytes) -> str:
-    """A name as JSON carries it."""
+    """Decode a name as it appears in JSON."""
     return name.decode("utf-8", "surrogateescape")
 
 
 def size_of(tree: Tree) -> int | None:
-    """What LIST and STAT say."""
+    """Return the size that LIST and STAT report."""
     return None if isinstance(tree, dict) else len(tree if isinstance(tree, bytes) else tree.target)
 
 
 def type_of(tree: Tree) -> str:
-    """What LIST and STAT say."""
+    """Return the type that LIST and STAT report."""
     return "directory" if isinstance(tree, dict) else "symlink" if isinstance(tree, Link) else "file"
 
 
@@ -63,11 +64,11 @@ class Gone(Exception):
 
 
 class Dropped(Gone):
-    """A file that the client began does not count."""
+    """The client abandoned a file that it had started to send."""
 
 
 class Talk:
-    """One connection, seen from the node."""
+    """The node's side of one connection."""
 
     def __init__(self, node: FakeNode, sock: socket.socket) -> None:
         self.node = node
@@ -102,7 +103,7 @@ class Talk:
         return body
 
     def record(self) -> wire.Line:
-        """The next record that is no sign of life."""
+        """Return the next record, skipping LIVE records and keepalives."""
         while True:
             line = wire.parse_record(self.line())
             self.node.records.append(line.verb.name)
@@ -131,36 +132,36 @@ class Talk:
 
 
 class FakeNode:
-    """Start it with `with`; `address` is its control socket, or with a TLS context its HOST:PORT."""
+    """A fake node, started with `with`. `address` is its control socket, or HOST:PORT if it has a TLS context."""
 
     def __init__(self, folder: Path, context: ssl.SSLContext | None = None) -> None:
         self.address = str(folder / "control.sock")
         self._context = context
         self.trees: dict[str, Tree] = {}
-        """By CID."""
+        """Stored trees by CID."""
         self.pinned: dict[str, str] = {}
         """Name to CID, oldest first."""
         self.requests: list[tuple[str, ...]] = []
         self.records: list[str] = []
         self.options: dict[str, Any] = {}
         self.removed: list[tuple[str, str]] = []
-        """Name and CID, oldest first."""
+        """The (name, CID) of removed pins, oldest first."""
         self.status: dict[str, Any] = copy.deepcopy(fake_upkeep.STATUS | fake_upkeep.AUDITED)
         self.ends = copy.deepcopy(fake_upkeep.ENDS)
-        """What the verbs of upkeep answer."""
+        """The final responses of the maintenance and access verbs."""
         self.hooks: dict[str, Callable[[Talk, wire.Line], None]] = {}
-        """Verb to what is done instead of the usual."""
+        """Handlers that replace the default ones, by verb."""
         self.alive = threading.Event()
         self.is_over = threading.Event()
-        """For a hook that hangs until then."""
+        """Set by a test to release a hook that simulates a hang."""
         self.connections = 0
         self.refuse_store_after: int | None = None
-        """Bytes of a STORE after which it is refused for want of room."""
+        """A STORE fails with NoSpace after this many bytes."""
         self.fetch_limit: int | None = None
         """Bytes that one FETCH writes before it fails."""
         self.kept_bytes = 0
         self.held_bytes = 100
-        """What STAT says that all blocks of anything have together."""
+        """The total block size that STAT reports for any REF."""
         self._talks: list[Talk] = []
         self._threads: list[threading.Thread] = []
 
@@ -188,13 +189,13 @@ class FakeNode:
             os.unlink(self.address)
 
     def hang_up(self) -> None:
-        """Close every connection, as a node that stops does."""
+        """Close every connection, as a stopping node does."""
         for talk in self._talks:
             with contextlib.suppress(OSError):
                 talk.sock.shutdown(socket.SHUT_RDWR)
 
     def keep(self, tree: Tree, name: str | None = None) -> str:
-        """Have a tree, pinned under a name or not; its CID."""
+        """Add a tree, pin it if `name` is given, and return its CID."""
         cid = cid_of(tree)
         self.trees[cid] = tree
         if isinstance(tree, dict):
@@ -284,7 +285,7 @@ class FakeNode:
             return self._descriptor(talk)
         if kind in ("FILE", "SMALL"):
             data = talk.body(record.length) if kind == "SMALL" else b"".join(self._parts(talk))
-            # A real node tells its progress by the clock: a word for each small file would fill a socket nobody reads.
+            # A real node reports progress on a timer. One report per small file would fill a socket that nobody reads.
             self._advance(talk, len(data), is_told=kind == "FILE")
             return data
         assert kind == "DIR", kind
@@ -471,12 +472,12 @@ class FakeNode:
 
 
 def data_of(size: int) -> bytes:
-    """Bytes that look random, the same ones for the same size."""
+    """Return pseudo-random bytes that depend only on the size."""
     return random.Random(size).randbytes(size)
 
 
 def read_tree(path: bytes) -> Any:
-    """A tree on disk as a FakeNode keeps it."""
+    """Read a tree from disk into the representation that FakeNode uses."""
     if os.path.islink(path):
         return Link(os.readlink(path))
     if os.path.isdir(path):

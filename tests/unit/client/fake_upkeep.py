@@ -1,4 +1,4 @@
-"""What the node in memory answers about its upkeep."""
+"""Canned responses of the fake node for the status, maintenance and access verbs."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ STEPS: dict[str, list[dict[str, Any]]] = {
     "RAISE": [{"phase": "raise", "done": 250, "total": 300, "fetched_bytes": 0, "left_bytes": 0}],
     "DRAIN": [{"left_blocks": 4, "left_bytes": 4 * MIB}, {"left_blocks": 1, "left_bytes": MIB}],
 }
-"""The parts of one request that waits."""
+"""The progress reports sent for a request that waits, by verb."""
 
 ENDS: dict[str, dict[str, Any]] = {
     "AUDIT": {
@@ -53,7 +53,7 @@ ENDS: dict[str, dict[str, Any]] = {
         "address": "127.0.0.1:4801",
     },
 }
-"""The last words."""
+"""The final response of each verb."""
 
 FIGURES = {
     f"{kind}_{what}": 0
@@ -66,7 +66,7 @@ STATUS: dict[str, Any] = {
     "write_quorum": 2, "pins": 2, "tombstones": 1, "blocks": 90, "stored_bytes": 90 * MIB, "is_counted": True,
     "free_bytes": 1000 * MIB, "quarantined": 0, "buffers_in_use": 0, "memory_bytes": 64 * MIB,
 }
-"""As a node says it that has no audit yet."""
+"""The status of a node that has no audit yet."""
 
 AUDITED: dict[str, Any] = {
     "left_bytes": 0, "time_to_go_s": 0.0, "health": {**FIGURES, "live_blocks": 100, "live_bytes": 100 * MIB},
@@ -81,4 +81,4 @@ AUDITED: dict[str, Any] = {
     },
     "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None,
 }
-"""What one says beside that which has."""
+"""The additional status fields of a node that has an audit."""

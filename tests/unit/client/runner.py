@@ -20,7 +20,7 @@ WAIT_S = 60.0
 
 
 class Runner:
-    """Runs the CLI in a folder of its own, against a node."""
+    """Runs the CLI against a node, in its own working directory."""
 
     def __init__(self, node: FakeNode, folder: Path) -> None:
         self.folder = folder
@@ -43,7 +43,7 @@ class Runner:
 
 
 def on_terminal(run: Runner, *args: str) -> tuple[int, str, bytes]:
-    """Run with standard error on a terminal: (exit code, what the terminal saw, standard output)."""
+    """Run with standard error on a terminal. Return (exit code, terminal output, standard output)."""
     ours, theirs = pty.openpty()
     with run.start(*args, stdout=subprocess.PIPE, stderr=theirs) as process:
         os.close(theirs)

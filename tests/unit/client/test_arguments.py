@@ -1,4 +1,4 @@
-"""What the library is given: every argument of another type than the signature says is a UsageError that names it."""
+"""Tests that a `Client` argument of the wrong type raises a UsageError that names the argument."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from p2pfs import CID, Client, errors
 from tests.unit.client.fake_node import FakeNode
 
 GOOD: dict[str, Any] = {"role": "read", "expires_s": 60.0, "timeout_s": 5.0}
-"""For arguments that have no default; a text does for the others."""
+"""Valid values for required arguments. All others get a string."""
 
 
 def arguments() -> Iterator[tuple[str, str, str]]:
     for name, method in inspect.getmembers(Client, inspect.isfunction):
         if name == "__init__" or not name.startswith("_"):
             for parameter in list(inspect.signature(method).parameters.values())[1:]:
-                if "bool" not in parameter.annotation:  # whatever is true or false will do
+                if "bool" not in parameter.annotation:  # any value is accepted as a boolean
                     yield name, parameter.name, parameter.annotation
 
 

@@ -1,4 +1,4 @@
-"""The progress bar on terminals of all widths."""
+"""Tests the progress bar on terminals of various widths."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Draw = Callable[[Bar, int, int | None], str]
 
 @pytest.fixture
 def draw(monkeypatch: pytest.MonkeyPatch) -> Iterator[Draw]:
-    """Draws a bar at a width, and gives what the terminal shows."""
+    """A function that draws a bar at a given width and returns the line that the terminal shows."""
     ours, theirs = pty.openpty()
     monkeypatch.setattr(progress_bar, "PROGRESS_AFTER_S", 0)
     monkeypatch.setattr(progress_bar, "EACH_S", 0)

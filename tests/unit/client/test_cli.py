@@ -1,4 +1,4 @@
-"""The command line as a process, against a node in memory: results, exit codes, JSON, terminals, pipes, interrupts."""
+"""Tests the CLI against an in-memory node: results, exit codes, JSON, terminals, pipes and interrupts."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_a_line_of_sha256sum_is_a_ref(run: Runner, node: FakeNode) -> None:
         assert run("stat", line).returncode == 0, line
     assert run("stat", "-", input=f"\ufeff{DIGEST}  f\r\n".encode()).returncode == 0
     node.keep(b"other", DIGEST)
-    assert run("cat", DIGEST).stdout == b"other"  # the digits alone may be a name
+    assert run("cat", DIGEST).stdout == b"other"  # a bare digest may be a pin's name
 
 
 def test_get_takes_its_target_as_a_word(run: Runner, node: FakeNode) -> None:

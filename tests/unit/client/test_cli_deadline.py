@@ -1,4 +1,4 @@
-"""`--timeout` ends whatever a command waits for: the node, a pipe, a terminal. And what a terminal may say."""
+"""Tests that `--timeout` ends any wait (node, pipe or terminal), and EOF at the passphrase prompt."""
 
 from __future__ import annotations
 

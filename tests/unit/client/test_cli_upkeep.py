@@ -1,4 +1,4 @@
-"""The verbs for looking after a cluster, as a person, a pipe and a script see them."""
+"""Tests the output of the maintenance commands on a terminal, in a pipe and as JSON."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CID = cid_of(b"x")
 
 @pytest.fixture
 def cli(node: FakeNode, capfd: pytest.CaptureFixture[str]) -> Any:
-    """Run the command line here: (exit code, standard output, standard error)."""
+    """A function that runs the CLI in this process and returns (exit code, standard output, standard error)."""
     def cli(*args: str) -> tuple[int, str, str]:
         code = main([f"--node={node.address}", *args])
         return code, *capfd.readouterr()
@@ -37,7 +37,7 @@ def cli(node: FakeNode, capfd: pytest.CaptureFixture[str]) -> Any:
     return cli
 
 
-# --- what was done ---------------------------------------------------------------------------------------
+# --- results ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

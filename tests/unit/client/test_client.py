@@ -1,4 +1,4 @@
-"""Connections of a client: where to, for how long, shared by threads, over TLS."""
+"""Tests the client's connections: addresses, reuse, timeouts, threads, forks and TLS."""
 
 from __future__ import annotations
 
@@ -58,9 +58,9 @@ def test_a_connection_is_used_again_unless_the_node_closed_it(node: FakeNode, cl
 
 
 def in_child(work: Callable[[], bool]) -> int:
-    """The exit code of a forked process: 0 when `work` was true there."""
+    """Run `work` in a forked process and return its exit code, which is 0 if `work` returned True."""
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", DeprecationWarning)  # of a fork beside threads: those of the fake node
+        warnings.simplefilter("ignore", DeprecationWarning)  # about forking while the fake node's threads run
         child = os.fork()
     if not child:
         code = 2
@@ -206,7 +206,7 @@ def test_a_remote_client_goes_on_with_a_certificate_that_was_replaced(
     monkeypatch.setattr(pool, "AGE_S", 0.0)
     client.status()
     assert node.connections == 2
-    # What is in the folder is read for each connection.
+    # The TLS directory is read again for each connection.
     Path(str(client._calls.pool._tls_dir), "cert.pem").write_text("nothing")
     with pytest.raises(errors.ConfigError, match=r"cert\.pem"):
         client.status()

@@ -1,4 +1,4 @@
-"""What a get leaves on disk: complete or not at all, and nowhere but where it should."""
+"""Tests that `get` writes its target completely or not at all, and never writes anywhere else."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_what_an_interrupted_get_leaves_is_named(node: FakeNode, client: Client,
 
 
 def of_free(blocks: int) -> Any:
-    """Instead of os.statvfs: a disk with so many blocks of 4 KiB left."""
+    """Return a replacement for os.statvfs that reports this many free 4 KiB blocks."""
     return lambda path: SimpleNamespace(f_blocks=1000, f_bavail=blocks, f_bfree=blocks, f_frsize=4096)
 
 
@@ -212,7 +212,7 @@ def test_a_folder_that_cannot_be_synced_is_refused_before_anything_comes(
     usual = os.open
 
     def refuse(path: Any, flags: int, *args: Any, **kwargs: Any) -> int:
-        if flags & os.O_DIRECTORY:  # as for a user who may write there and not read
+        if flags & os.O_DIRECTORY:  # simulates a directory with write but no read permission
             raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
         return usual(path, flags, *args, **kwargs)
 
@@ -268,7 +268,7 @@ def test_an_entry_cannot_lead_out_through_a_link(node: FakeNode, client: Client,
 def test_one_directory_after_the_other_comes_over_the_same_connections(
     remote: tuple[FakeNode, Client], here: Path
 ) -> None:
-    """Each new one is a handshake, of which a node takes so many a second from one address."""
+    """Each new connection costs a TLS handshake, and nodes rate-limit handshakes per address."""
     node, client = remote
     node.keep({b"a": data_of(100_000), b"b": data_of(200_000)}, "dir")
     for number in range(4):
@@ -305,7 +305,8 @@ def test_a_directory_whose_paths_are_longer_than_the_system_takes(
     node: FakeNode, client: Client, here: Path, encrypt: bool
 ) -> None:
     inside = ["n" * 250] * 15
-    # As long as what can be stored from here; the part's name, which comes before it in a get, is longer than "d".
+    # Make the path as long as can be stored from here. In a get it starts with the part's name, which is longer than
+    # "d".
     inside.append("m" * min(250, 4080 - len(os.path.abspath("/".join(["d", *inside])))))
     os.makedirs("/".join(["d", *inside]))
     Path("/".join(["d", *inside, "f"])).write_bytes(b"x")
@@ -353,9 +354,9 @@ def test_a_get_that_waited_for_another_ones_part_does_not_write_into_a_thirds(
     thread = threading.Thread(target=get)
     thread.start()
     assert waits.wait(WAIT_S)
-    os.rmdir(part)  # The first one is done,
+    os.rmdir(part)  # The first get finishes.
     held = -1
-    if third:  # and another one has begun in a part of its own,
+    if third:  # A third get has started with a new part directory.
         monkeypatch.setattr(local_files, "LOCK_WAIT_S", 0.0)
         os.mkdir(part, 0o700)
         held = os.open(part, os.O_RDONLY)
@@ -537,7 +538,7 @@ def test_a_directory_that_failed_leaves_nobody_who_writes_to_it_later(
             raise errors.NotFound("nobody has it")
         talk.part(hanging[:100_000])
         has_begun.set()
-        may_end.wait(WAIT_S)  # as a node that hangs
+        may_end.wait(WAIT_S)  # simulates a hung node
 
     node.hooks["READ"] = read
     try:

@@ -1,4 +1,4 @@
-"""Open files and ranges of them, and typed answers."""
+"""Tests `Client.open`, range reads, CAR transfers and typed responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Encrypted content from the client's side, beside a node that keeps what it gets, or gives back something else."""
+"""Tests client-side encryption against an honest node, and against one that tampers with the data."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ SECRET = "correct horse battery staple"
 
 @pytest.fixture(autouse=True)
 def no_settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A home without client.ini, whatever the developer's says; where it would be."""
+    """Hide the developer's client.ini, and return the path where a test can create one."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     return tmp_path / "config" / "p2pfs" / "client.ini"
 
 
 @pytest.fixture(autouse=True)
 def quick_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The least work that is taken; commands, which are processes of their own, take what users get."""
+    """Use the minimum scrypt cost. CLI commands run in their own processes and keep the default."""
     monkeypatch.setattr(keys, "SCRYPT_LOG_N", keys.SCRYPT_LOG_N_LEAST)
 
 
@@ -68,7 +68,7 @@ def inside(link: str, path: str) -> str:
 
 
 def held(node: FakeNode) -> bytes:
-    """All bytes and names that the node has, and all that was asked of it."""
+    """Return all content and names that the node holds, and all requests that it received."""
     def all_of(tree: object) -> bytes:
         if isinstance(tree, dict):
             return b"".join(name + all_of(child) for name, child in tree.items())
@@ -78,14 +78,14 @@ def held(node: FakeNode) -> bytes:
 
 
 def replace(node: FakeNode, link: str, change: Callable[[bytes], bytes]) -> None:
-    """Have the node give something else for what a link names."""
+    """Make the node return modified ciphertext for a link."""
     cid = str(Link.parse(link).cid)
     old = node.trees[cid]
     assert isinstance(old, bytes)
     node.trees[cid] = node.trees[node.keep(change(old))]
 
 
-# --- what goes in comes out --------------------------------------------------------------------------
+# --- round trips -------------------------------------------------------------------------------------
 
 @pytest.mark.parametrize("size", [0, 1, FIRST - 1, FIRST, FIRST + 1, FIRST + OTHER, FIRST + OTHER + 1, 5 * OTHER])
 def test_files_come_back_at_every_edge(node: FakeNode, client: Client, here: Path, size: int) -> None:
@@ -115,7 +115,7 @@ SHARED: tuple[FakeNode, Client, str, bytes]
 
 @pytest.fixture(autouse=True, scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory) -> object:
-    """One stored file for the examples of hypothesis."""
+    """One stored file, shared by all Hypothesis examples."""
     global SHARED
     folder = tmp_path_factory.mktemp("shared")
     data = make(folder / "f", FIRST + 2 * OTHER - 5)
@@ -194,7 +194,7 @@ def test_what_is_not_there_is_not_found(client: Client, here: Path) -> None:
         client.explain(inside(link, "docs"))
 
 
-# --- nothing plain reaches a node --------------------------------------------------------------------
+# --- no plaintext reaches a node ---------------------------------------------------------------------
 
 @pytest.mark.parametrize("encrypt", ["link", "key-file", "passphrase", "convergent"])
 def test_a_node_gets_neither_names_nor_content_nor_keys(
@@ -211,7 +211,7 @@ def test_a_node_gets_neither_names_nor_content_nor_keys(
     keyed.remove(single)
     seen = held(node)
     big = (tree / "docs" / "old" / "big").read_bytes()
-    names = (b"marker", "größe".encode(), b"nothing")  # shorter ones are in megabytes of any random bytes
+    names = (b"marker", "größe".encode(), b"nothing")  # shorter names occur by chance in megabytes of ciphertext
     key = (key_file.read_bytes(), key_file.read_bytes().hex().encode(), SECRET.encode())
     for secret in (*names, *key, big[:32], big[-32:], link.partition("#")[2].encode(), Link.parse(link).value):
         assert secret not in seen, secret
@@ -295,7 +295,7 @@ def test_a_convergent_store_never_seals_other_bytes_under_the_same_key(
         return sealed(*args)  # type: ignore[arg-type]
 
     monkeypatch.setattr(FileEncryptor, "_seal", change_then_seal)
-    # That it was changed is noticed at the end as well; but then the bytes have been sent.
+    # The final check would also detect the change, but only after the bytes were sent.
     with pytest.raises(errors.Refused, match="between the two read passes"):
         keyed.store(here / "f", encrypt="convergent")
     assert node.pinned == {}
@@ -389,7 +389,7 @@ def test_a_client_ini_as_any_editor_saves_it(no_settings: Path, encoding: str, e
     assert read_settings() == Settings("always", "key-file", "/home/me/Schlüssel")
 
 
-# --- a node that gives something else ----------------------------------------------------------------
+# --- tampering ---------------------------------------------------------------------------------------
 
 def test_no_flipped_byte_of_a_file_passes(node: FakeNode, client: Client, here: Path) -> None:
     (here / "f").write_bytes(b"small")
@@ -472,7 +472,7 @@ def test_files_of_a_directory_do_not_pass_for_each_other(node: FakeNode, client:
 
 
 def hostile_index(node: FakeNode, rows: list[Row]) -> str:
-    """A directory that somebody made who has the key: it is shared with us."""
+    """Store a directory with an index crafted by someone who has the key, and return the link that they would share."""
     key = os.urandom(32)
     cipher = index.IndexCipher(key, segments.new_header(os.urandom(39)))
     plain = index.head_line() + b"".join(map(index.row_line, rows))
@@ -538,7 +538,7 @@ def test_a_disk_that_fails_meanwhile_ends_a_get(
     assert "back" not in os.listdir()
 
 
-# --- the parts ---------------------------------------------------------------------------------------
+# --- components --------------------------------------------------------------------------------------
 
 @given(st.integers(0, 30), st.integers(1, 4))
 def test_jobs_come_in_order(count: int, threads: int) -> None:

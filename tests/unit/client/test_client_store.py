@@ -1,4 +1,4 @@
-"""What the client sends: files by descriptor, streams, trees; and what it makes of a node that refuses."""
+"""Tests how the client uploads files (by descriptor), streams and trees, and how it handles errors from the node."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_what_fails_in_a_callback_is_not_blamed_on_the_file(
     def told(progress: answers.Progress) -> None:
         raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
 
-    # As if the node had told its progress before each record.
+    # Simulate a progress report from the node before each record.
     monkeypatch.setattr(request_stream.RequestStream, "_hear", lambda out: told(answers.Progress(0, None)))
     with pytest.raises(BrokenPipeError):
         client.store("f", encrypt=encrypt, progress=told)
@@ -169,7 +169,8 @@ def test_a_pipe_is_streamed_as_it_comes_with_signs_of_life(
 
 
 class TalkativeNode:
-    """The connection to a node that tells its progress twice a second of a clock of its own; it is the clock, too."""
+    """A fake connection to a node that reports progress twice a second of simulated time. It also provides that clock.
+    """
 
     def __init__(self, source: socket.socket) -> None:
         self.now_s = 0.0
@@ -246,7 +247,7 @@ def test_a_node_that_reads_a_large_file_is_waited_for_while_it_tells_so(
     monkeypatch.setattr(pool, "PROGRESS_S", 0.2)
     Path("tree").mkdir()
     Path("tree/a").write_bytes(data_of(MIB))
-    for number in range(16):  # more than a socket takes
+    for number in range(16):  # more than the socket buffer holds
         Path(f"tree/b{number}").write_bytes(data_of(send.SMALL_BYTES))
     descriptor = node._descriptor
 

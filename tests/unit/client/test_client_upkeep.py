@@ -1,4 +1,4 @@
-"""The client's verbs for looking after a cluster: what they ask, what they answer, what they make of wrong answers."""
+"""Tests the client's maintenance methods: their requests, their results, and the handling of malformed responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Completion: what may stand at a place, and that a shell reads it as the word that it stands for."""
+"""Tests the completion candidates, and that a shell parses a completed word back to the intended name."""
 
 from __future__ import annotations
 
@@ -63,14 +63,14 @@ def test_the_words_of_completion_are_those_of_the_usage_texts() -> None:
 def test_a_completed_line_has_the_word_in_it(word: str, quote: str, typed: int) -> None:
     start = bash_line.completion(f"x get {quote}", "", word[:typed]).removesuffix(quote or "\0")
     if bash_line.parse(f"x get {quote}{start}").current != word[:typed]:
-        return  # the quote at its end was the word's own
+        return  # the trailing quote was part of the word
     done = bash_line.completion(f"x get {quote}{start}", start, word)
     closed = bash_line.parse(f"x get {quote}{done}")
     assert (closed.before, closed.current) == (["get"], word)
 
 
 def test_bash_reads_what_was_completed_as_the_name() -> None:
-    # In double quotes nothing takes its meaning from a !, which only interactive ones give it.
+    # A ! cannot be escaped inside double quotes, and only interactive shells expand it.
     cases = [(name, quote) for name in NAMES for quote in QUOTES if quote != '"' or "!" not in name]
     lines = []
     for name, quote in cases:

@@ -1,4 +1,4 @@
-"""What the facts of nodes mean: each fault is found at the node that has it, and a healthy cluster has none."""
+"""Tests that `doctor` attributes each fault to the right node, and finds none in a healthy cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def healthy(name: str) -> Facts:
 
 
 def found(**changes: object) -> list[tuple[str, str]]:
-    """What is wrong when this is so of node b."""
+    """Return the problems that are found when node b has these facts."""
     nodes = [healthy(name) for name in NAMES]
     nodes[1] = nodes[1]._replace(**changes)
     return [(one.node, one.what) for one in findings(nodes) if one.is_wrong]

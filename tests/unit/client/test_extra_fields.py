@@ -1,4 +1,4 @@
-"""An answer with a field that came later: whoever knew it before goes on."""
+"""Tests that adding a field to a response type does not break code that was written before it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class _Row(NamedTuple):
 
 
 class GrownRow(Grown, _Row):
-    """What a next version may answer."""
+    """A response with fields that a later version added."""
 
     zone: str = "none"
     copies: int = 0

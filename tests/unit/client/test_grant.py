@@ -1,4 +1,4 @@
-"""`grant`: a folder that only its owner can read, complete or not there."""
+"""Tests that `grant` creates a private directory, completely or not at all."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stores that go on: what cannot be read, or is written to meanwhile, is named, and all the rest is stored."""
+"""Tests non-strict stores, which report unreadable or changing files and store everything else."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LARGE = wire.MAX_SMALL + 1000
 
 @pytest.fixture
 def home(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A folder as a home is: an agent runs, one file is another user's, one name is from an old disk."""
+    """A realistic home directory, with an agent's socket, unreadable entries and a name that is not UTF-8."""
     home = here / "home"
     (home / "locked").mkdir(parents=True)
     for name in ("notes", "secret", "gone", "locked/inside"):
@@ -78,7 +78,7 @@ def test_what_the_user_named_and_what_is_all_unreadable_is_an_error(node: FakeNo
 
 
 class Writer:
-    """Writes to a file whenever somebody has read its beginning."""
+    """Modifies a file whenever it is read from offset 0."""
 
     def __init__(self, path: Path, write: Callable[[int], None]) -> None:
         self._inode, self._write, self._read, self._count = path.stat().st_ino, write, os.pread, 0
@@ -96,7 +96,7 @@ class Writer:
 def test_files_that_are_written_to(
     remote: tuple[FakeNode, Client], here: Path, monkeypatch: pytest.MonkeyPatch, size: int, encrypt: bool
 ) -> None:
-    """From another machine, so that the client reads large ones, too."""
+    """Uses a remote node, so that the client itself also reads the large files."""
     _, client = remote
     path = here / "d" / "file"
     path.parent.mkdir()

@@ -1,4 +1,4 @@
-"""`ls` on a terminal: a table that fits, whatever names are made of."""
+"""Tests that the table of `ls` fits the terminal, whatever characters the names contain."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which node a client uses: the command line outranks the environment, and that outranks client.ini."""
+"""Tests how a client selects its node: the command line overrides the environment, which overrides client.ini."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ preserve = Yes
 
 @pytest.fixture(autouse=True)
 def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """client.ini, and an environment that names no node."""
+    """Write client.ini, and clear the environment variables that select a node."""
     for name in ("NODE", "CLUSTER", "TLS_DIR"):
         monkeypatch.delenv(f"P2PFS_{name}", raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
@@ -41,7 +41,7 @@ def settings(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def place(words: str = "", **environment: str) -> NodeLocation:
-    """Where a command with `node tls_dir cluster` goes; - for what is not given."""
+    """Resolve the node for the options `node tls_dir cluster`, where - stands for an omitted one."""
     given = [None if word == "-" else word for word in (words.split() or "---")]
     with pytest.MonkeyPatch.context() as patch:
         for name, value in environment.items():

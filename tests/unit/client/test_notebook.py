@@ -1,4 +1,4 @@
-"""Answers in a notebook: as a table, as text, as JSON."""
+"""Tests how responses are displayed in a notebook: as a table, as text and as JSON."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ RESTORED = Restored(CID.parse(TEXT), "<b>")
 
 
 class Shown(Restored):
-    """Of this module, so that no other test sees a change."""
+    """A subclass local to this module, so that patching it affects no other test."""
 
 
 class Printer:
-    """What IPython gives `_repr_pretty_`, without its line ends."""
+    """A stand-in for the printer that IPython passes to `_repr_pretty_`. It never breaks lines."""
 
     def __init__(self) -> None:
         self.seen = ""

@@ -1,4 +1,4 @@
-"""What `top` makes of the figures of a node."""
+"""Tests how `top` derives rates and graphs from a node's metrics."""
 
 from __future__ import annotations
 

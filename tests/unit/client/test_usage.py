@@ -1,4 +1,4 @@
-"""The usage text by parts: docopt finds in a verb's own part what it would in all of it, and people find that verb."""
+"""Tests that each command's subset of the usage text parses like the full text, and that each has a help page."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ WORDS = st.one_of(
 
 
 def parsed(text: str, words: list[str]) -> dict[str, Any] | str:
-    """What is set, or what ended it and what was printed."""
+    """Return the options that are set, or a word that says why parsing exited."""
     shown = io.StringIO()
     try:
         with contextlib.redirect_stdout(shown):
             found = {name: value for name, value in docopt(text, words, version="v").items() if value}
-            # Where one verb takes several, the text of all verbs gives a list for each.
+            # With the full text, REF is always a list, because some commands take several.
             if isinstance(ref := found.get("REF"), str):
                 found["REF"] = [ref]
             return found
     except DocoptExit:
         return "misused"
     except SystemExit:
-        return "the version" if shown.getvalue() == "v\n" else "help"  # which text that is, `helping` decides
+        return "the version" if shown.getvalue() == "v\n" else "help"  # `help_pages` selects the help text
 
 
 @given(st.sampled_from(list(VERBS)), st.lists(WORDS, max_size=4), st.randoms())

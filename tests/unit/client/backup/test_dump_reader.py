@@ -1,4 +1,4 @@
-"""A dump that is damaged anywhere is refused, or is read as the state at one of its checkpoints."""
+"""Tests that a damaged ledger dump is either rejected or read as the state at one of its checkpoints."""
 
 from __future__ import annotations
 

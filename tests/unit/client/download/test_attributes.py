@@ -1,4 +1,4 @@
-"""Modes and times that were stored with --preserve, on what a get makes."""
+"""Tests that `get` restores the modes and times that were stored with --preserve."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ KEPT = {
 
 
 class Tells(Talk):
-    """Adds to each row what was stored with its name."""
+    """Adds the mode and mtime from `KEPT` to each row that the fake node sends."""
 
     def part(self, value: Any) -> None:
         super().part({**value, **KEPT[value["name"]]} if isinstance(value, dict) and "cid" in value else value)
@@ -76,7 +76,7 @@ def test_what_was_private_is_so_from_its_first_byte_on(telling: FakeNode, client
 
 
 def test_what_its_owner_may_not_open_is_gone_on_with(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As an earlier try left it, for anybody but root."""
+    """An earlier attempt may leave a part file whose mode lets only root open it."""
     Path("f").write_bytes(b"1")
     os.chmod("f", 0)
     usual = os.open

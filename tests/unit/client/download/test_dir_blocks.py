@@ -1,4 +1,4 @@
-"""Blocks of directories come together, whatever the node leaves out, and are never believed."""
+"""Tests that directory blocks are fetched in batches and verified, even if the node omits or corrupts some."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BLOCKS: dict[Multihash, bytes] = {name(block).multihash: block for block in (ROO
 
 
 class Node:
-    """Answers BLOCK and READS as nodes do, and counts."""
+    """Serves BLOCK and READS like a real node, and records the requests."""
 
     def __init__(self, left_out: set[bytes], wrong: set[bytes], is_old: bool = False) -> None:
         self.left_out, self.wrong, self.is_old = left_out, wrong, is_old
@@ -72,7 +72,7 @@ def test_the_children_of_a_directory_come_some_at_a_time() -> None:
 
 
 def test_what_is_known_does_not_come() -> None:
-    node = Node(set(LEAVES[1:]), set())  # it would be an error to ask for them
+    node = Node(set(LEAVES[1:]), set())  # These blocks must not be requested.
     assert read(node, {name(leaf).multihash for leaf in LEAVES[1:]}) == [ROOT, LEAVES[0]]
     assert node.asked == ["BLOCK", "BLOCK"]
 

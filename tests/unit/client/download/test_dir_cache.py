@@ -1,4 +1,4 @@
-"""What updates remember: it saves questions, and is never believed."""
+"""Tests the caches of `get --update`: they save requests, and corrupt or stale entries are never trusted."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_a_file_is_known_until_anything_about_it_changes(here: Path) -> None:
     assert known.has(os.stat("f"), tag_of(ONE))
     assert not known.has(os.stat("f"), tag_of(TWO))
     before = os.stat("f").st_ctime_ns
-    while clock_ns(folder) <= before:  # the clock of files goes in steps
+    while clock_ns(folder) <= before:  # file timestamps have coarse resolution
         pass
     os.utime("f", ns=(0, os.stat("f").st_mtime_ns))
     assert not known.has(os.stat("f"), tag_of(ONE)), "only its ctime says that somebody was there"

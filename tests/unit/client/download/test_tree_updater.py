@@ -1,4 +1,4 @@
-"""What a stranger's directory may not do to one that is there."""
+"""Tests that an untrusted directory cannot escape or damage the local directory that it updates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What of a directory is stored: patterns of the user's, and those in the tree."""
+"""Tests exclude patterns, from the user and from .p2pfsignore files in the tree."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.client.runner import Runner
 
 @pytest.fixture
 def home(here: Path) -> Path:
-    """A folder with things to keep and things to leave."""
+    """A directory with files to keep and files to exclude."""
     for name in ("notes.txt", "a.o", "b.o", "cache/x", "src/cache/y", "src/main.c", "src/main.o"):
         path = here / "home" / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -25,7 +25,7 @@ def home(here: Path) -> Path:
 
 
 def stored(node: FakeNode, cid: object) -> set[str]:
-    """The paths of all files in a stored tree."""
+    """Return the paths of all files in a stored tree."""
     def walk(found: object, above: str) -> set[str]:
         if not isinstance(found, dict):
             return {above}
