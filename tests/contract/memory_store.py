@@ -1,4 +1,4 @@
-"""Blocks in memory: the same contract without a disk, for tests and clusters within one process."""
+"""An in-memory block store, for tests and for clusters that run in one process."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from p2pfs.store.layout import block_name
 
 
 class MemoryStore:
-    """A `BlockStore` (the contract is there) that forgets everything at its end."""
+    """A `BlockStore` that keeps its blocks in a dict."""
 
     def __init__(self, max_size: int | None = None) -> None:
-        """`max_size` in bytes, None for no limit."""
+        """`max_size` is in bytes, or None for no limit."""
         self._lock = threading.Lock()
         self._max_size = max_size
         self._bytes = 0
@@ -26,7 +26,7 @@ class MemoryStore:
         self._bad: list[bytes] = []
 
     def _renewed(self) -> int:
-        # Nanoseconds, and never twice the same: a renewal shows, however fast it follows.
+        # Tokens are strictly increasing nanoseconds, so even an immediate renewal changes the token.
         self._last_token = max(stamp_ns(), self._last_token + 1)
         return self._last_token
 
@@ -87,7 +87,7 @@ class MemoryStore:
         self, block: Multihash, data: memoryview, is_verified: bool = False, clone: Clone | None = None
     ) -> int | None:
         """See `BlockStore.put`."""
-        block_name(block)  # the same names as on a disk, or BadCid
+        block_name(block)  # raises BadCid for the same hashes as the disk store
         check_block(block, data, is_verified)
         with self._lock:
             if block in self._blocks:
@@ -153,7 +153,7 @@ class MemoryStore:
         """See `BlockStore.stop_counting`."""
 
     def free_bytes(self) -> int:
-        """See `BlockStore.free_bytes`: without a limit, what would fit on any disk of today."""
+        """See `BlockStore.free_bytes`. Without a limit, the result is larger than any real disk."""
         limit = self._max_size if self._max_size is not None else 1 << 60
         return max(0, limit - self.usage().bytes)
 
@@ -162,7 +162,7 @@ class MemoryStore:
         return ""
 
     def set_limits(self, max_size: int | None, reserve_free: int) -> None:
-        """See `BlockStore.set_limits`; there is no disk that `reserve_free` could be kept on."""
+        """See `BlockStore.set_limits`. `reserve_free` is ignored, because there is no disk."""
         with self._lock:
             self._max_size = max_size
 

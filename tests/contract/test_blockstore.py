@@ -1,4 +1,4 @@
-"""The block store contract, for every implementation."""
+"""Contract tests that every block store implementation must pass."""
 
 import itertools
 import os
@@ -46,7 +46,7 @@ def named(data: bytes, code: int = SHA2_256) -> tuple[bytes, memoryview]:
 
 
 def in_one_shard(count: int) -> list[tuple[bytes, memoryview]]:
-    """Different blocks that fall into the same shard."""
+    """Return distinct blocks that belong to the same shard."""
     by_shard: dict[int, list[tuple[bytes, memoryview]]] = {}
     for number in itertools.count():
         block, data = named(b"%d" % number)
@@ -211,7 +211,7 @@ def test_discard_takes_what_seen_told_and_leaves_what_was_renewed_since(store: B
 
 
 def round_down(folder: Path, block: bytes, changed: int) -> None:
-    """What a file system that keeps whole seconds would tell of a block that was renewed in that second."""
+    """Set a block's mtime to a whole second, as a file system with coarse timestamps would on a renewal."""
     name = digest_of(block).hex()
     os.utime(folder / "blocks" / name[:3] / name, (changed, changed))
 
@@ -224,7 +224,7 @@ def test_whole_seconds_hide_a_renewal_so_a_young_block_stays(tmp_path: Path) -> 
     round_down(tmp_path, block, now)
     seen = store.seen(block)
     assert seen
-    round_down(tmp_path, block, now)  # a renewal in the same second: nothing shows
+    round_down(tmp_path, block, now)  # a renewal in the same second leaves the mtime unchanged
     assert not store.discard(block, seen.token) and store.has(block)
 
 
@@ -314,7 +314,7 @@ def test_recount_agrees(store: BlockStore) -> None:
 
 
 def in_threads(count: int, run: Callable[[int], None]) -> None:
-    """Run `run(0)` ... at the same time; the first exception is raised here."""
+    """Call `run` with each thread's index in `count` concurrent threads, and re-raise the first exception."""
     barrier, failures = threading.Barrier(count), []
 
     def body(number: int) -> None:
@@ -379,7 +379,7 @@ def test_limits_hold_against_many_threads(open_store: Open) -> None:
 
 
 def test_who_is_told_that_it_is_here_can_rely_on_it(store: BlockStore) -> None:
-    """One thread puts and takes back, others renew: a True of `has` means that it stays."""
+    """One thread puts and discards a block while others renew it. If `has` returned True, the block must remain."""
     block, data = named(b"contended" * 100)
     for _ in range(100):
         promised = threading.Event()
@@ -424,7 +424,7 @@ DATA = st.binary(max_size=5)
 
 
 class Model(RuleBasedStateMachine):
-    """Any order of calls gives what a dict gives."""
+    """Checks that any sequence of calls behaves like a dict."""
 
     store: BlockStore
 
@@ -531,7 +531,7 @@ def test_disk_against_a_dict(tmp_path: Path) -> None:
         @initialize()
         def start(self) -> None:
             self.store = DiskStore(tmp_path)
-            for shard in range(4096):  # one folder for all runs: laying it out takes longer than a run
+            for shard in range(4096):  # runs share one directory, because creating it takes longer than a run
                 for block in list(self.store.iterate(shard)):
                     self.store.delete(block)
             self.store.recount()

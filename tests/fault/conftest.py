@@ -1,4 +1,4 @@
-"""What several files of tests here need."""
+"""Fixtures shared by the fault tests."""
 
 import math
 
@@ -7,5 +7,5 @@ import pytest
 
 @pytest.fixture
 def without_log(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each block of a batch gets its own sync, as while the log is full; `unit/store/test_recent.py` has the log."""
+    """Sync each block of a batch separately, as when the write-ahead log is full. `test_wal.py` covers the log."""
     monkeypatch.setattr("p2pfs.store.blocks.disk.MIN_BLOCKS", math.inf)

@@ -1,7 +1,6 @@
-"""Child process of test_disk_crashes.py: puts blocks from several threads until it is killed; tells which are
-durable.
+"""The child process of test_disk_crashes.py, run as `python crashing_writer.py FOLDER SEED`.
 
-    python crashing_writer.py FOLDER SEED
+It puts blocks from several threads until it is killed, and prints the hash of each block that is durable.
 """
 
 import os
@@ -23,7 +22,7 @@ def main(folder: str, seed: int) -> None:
             several = [memoryview(chance.randbytes(chance.randrange(1, most))) for _ in range(count)]
             blocks = [(multihash(SHA2_256, data), data) for data in several]
             store.put_many(blocks)
-            # One write: lines of threads do not mix.
+            # A single write keeps the lines of different threads from interleaving.
             os.write(1, b"".join(block.hex().encode("ascii") + b"\n" for block, _ in blocks))
 
     threads = [threading.Thread(target=put_for_ever, args=(number,)) for number in range(4)]

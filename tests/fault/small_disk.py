@@ -1,4 +1,4 @@
-"""Python code that runs on a small disk of its own, in a mount namespace: a tmpfs, or an ext4 that can fail."""
+"""Runs Python code on a small private disk in a mount namespace: a tmpfs, or an ext4 that can be made to fail."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CHILD_ENV = {**os.environ, "PYTHONPATH": str(Path(p2pfs.__file__).parents[1])}
 
 
 def run_on_small_disk(folder: Path, size: str, code: str, *args: object) -> str:
-    """What the code printed. Its arguments are the folder, which is the disk, and `args`."""
+    """Run `code` on a tmpfs mounted at `folder` and return its output. Its arguments are `folder` and `args`."""
     unshare = [shutil.which("unshare") or "", "-m"] + ([] if os.geteuid() == 0 else ["-r"])
     if not unshare[0] or subprocess.run(
         [*unshare, "mount", "-t", "tmpfs", "none", str(folder)], capture_output=True, check=False
@@ -32,7 +32,7 @@ def run_on_small_disk(folder: Path, size: str, code: str, *args: object) -> str:
 
 
 def run_on_failing_disk(folder: Path, code: str) -> str:
-    """As `run_on_small_disk`, on an ext4 that gives EIO for everything once the code calls `fail()`."""
+    """Like `run_on_small_disk`, but on an ext4 that returns EIO for everything once the code calls `fail()`."""
     tools = [shutil.which(name) for name in ("unshare", "mkfs.ext4", "losetup")]
     if os.geteuid() != 0 or not all(tools):
         pytest.skip("takes root, mkfs.ext4 and a loop device")

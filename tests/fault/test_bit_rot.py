@@ -1,4 +1,4 @@
-"""Every way in which one small file on the disk can go bad: each is detected, put aside, and healed by a put."""
+"""Tests that every kind of damage to a small block file is detected, quarantined, and healed by a put."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DATA = memoryview(random.Random(7).randbytes(300))
 
 @pytest.fixture
 def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> DiskStore:
-    # Nothing here is about the loss of power.
+    # These tests do not involve power loss, so syncs are skipped.
     monkeypatch.setattr(os, "fsync", lambda fd: None)
     monkeypatch.setattr(os, "fdatasync", lambda fd: None)
     return DiskStore(tmp_path)
@@ -46,7 +46,7 @@ def replace(path: Path, data: bytes | bytearray) -> None:
 
 
 def check_heals(store: DiskStore, block: Multihash, quarantined: int) -> None:
-    """The bad copy is out of the way and counted, `has` says no, and a put brings the block back."""
+    """Check the quarantine count, that `has` returns False, and that a put restores the block."""
     assert store.quarantined() == quarantined
     assert not store.has(block)
     assert store.put(block, DATA)
@@ -55,7 +55,7 @@ def check_heals(store: DiskStore, block: Multihash, quarantined: int) -> None:
 
 
 def damages() -> Iterator[bytes]:
-    """Each byte changed, each shorter length, some more behind it."""
+    """Yield DATA with each byte changed, truncated to each length, extended, and zeroed."""
     chance = random.Random(8)
     for position in range(len(DATA)):
         flipped = bytearray(DATA)

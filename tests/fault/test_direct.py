@@ -1,4 +1,4 @@
-"""Large blocks stay out of the page cache until they are read again, and are right on every way to the disk."""
+"""Tests direct I/O: large blocks bypass the page cache until they are reread, and every fallback keeps them intact."""
 
 from __future__ import annotations
 

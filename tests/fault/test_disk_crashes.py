@@ -1,4 +1,4 @@
-"""What is on disk after a process that wrote blocks was killed, and in which order it got there."""
+"""Tests what a killed writer leaves in the block store, and the order of the system calls that make blocks durable."""
 
 import os
 import random
@@ -33,7 +33,7 @@ def temp_files(folder: Path) -> list[str]:
 
 
 def write_until_killed(folder: Path, seed: int, acknowledged: int) -> list[bytes]:
-    """Run the writer, kill it with SIGKILL after that many blocks; all that it said to be durable."""
+    """Run the writer, SIGKILL it after `acknowledged` blocks, and return all blocks that it reported as durable."""
     command = [sys.executable, str(WRITER), str(folder), str(seed)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env=CHILD_ENV) as writer:
         assert writer.stdout
@@ -60,7 +60,7 @@ def test_every_acknowledged_block_survives_kill_9(tmp_path: Path) -> None:
             store.read(block, BUFFER)
         stored = {block for shard in range(4096) for block in store.iterate(shard)}
         assert stored >= blocks
-        for block in stored - blocks:  # those whose acknowledgement was killed with the process
+        for block in stored - blocks:  # written, but the process died before acknowledging them
             store.read(block, BUFFER)
         assert store.quarantined() == 0
         assert store.recount().blocks == len(stored)
@@ -69,7 +69,7 @@ def test_every_acknowledged_block_survives_kill_9(tmp_path: Path) -> None:
 
 
 def in_child(run: Callable[[], object]) -> int:
-    """Run in a forked process; its status as `os.waitstatus_to_exitcode` has it."""
+    """Call `run` in a forked process and return its status, as given by `os.waitstatus_to_exitcode`."""
     pid = os.fork()
     if pid == 0:
         try:
@@ -88,7 +88,7 @@ def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, 
     several = [memoryview(b"one of five blocks: %d" % number * 50) for number in range(5)]
     blocks = [(multihash(SHA2_256, data), data) for data in several]
     store.put_many(blocks)
-    assert all(store.delete(block) for block, _ in blocks)  # what is left are their folders
+    assert all(store.delete(block) for block, _ in blocks)  # only their shard directories remain
 
     def die_at_step() -> None:
         real: Callable[..., Any] = getattr(os, step)
@@ -175,7 +175,7 @@ def test_a_block_counts_only_after_its_folder_was_synced(
 
 
 def trace_of(tmp_path: Path, program: str) -> str:
-    """The system calls of a Python program between its outputs "begins" and "returned"."""
+    """Return the system calls that a Python program makes between printing "begins" and "returned"."""
     strace = shutil.which("strace")
     if not strace:
         pytest.skip("strace is not installed")
@@ -261,7 +261,7 @@ def test_the_system_calls_come_in_the_durable_order(tmp_path: Path) -> None:
         rf"(fdatasync|fsync)\(\d+<{temp}>\) += 0",
         rf"rename\(\"{temp}\", \"{shard}/\w{{64}}\"\) += 0",
         rf"fsync\(\d+<{shard}>\) += 0",
-        r"fsync\(\d+<\S*/blocks>\) += 0",  # the folder is new
+        r"fsync\(\d+<\S*/blocks>\) += 0",  # the shard directory is new
     ]
     at = 0
     for call in order:

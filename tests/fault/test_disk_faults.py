@@ -1,4 +1,4 @@
-"""Damaged, missing and unreadable files; full and failing disks. Wrong bytes never come back."""
+"""Tests the block store with damaged, missing and unreadable files, and on full and failing disks."""
 
 import errno
 import os
@@ -44,7 +44,7 @@ def replace(path: Path, data: bytes | bytearray) -> None:
 
 
 def check_condemned(store: DiskStore, match: str = "does not|does not match its hash") -> None:
-    """The read fails, the bad copy is in quarantine, and a good one can take its place."""
+    """Check that the read fails, the corrupt replica is quarantined, and a good one can replace it."""
     before = store.quarantined()
     with pytest.raises(errors.Corrupt, match=match):
         store.read(BLOCK, BUFFER)
@@ -202,11 +202,11 @@ def test_a_bad_copy_that_has_nowhere_to_go_is_not_said_to_be_gone(
 def test_a_good_copy_that_replaced_a_bad_one_stays(
     store: DiskStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Two threads read a bad copy; until the second condemns it, a good one has been fetched."""
+    """Two threads read a corrupt replica. A good one is fetched before the second thread can quarantine it."""
     replace(path, b"bad")
 
     def matches_late(block: bytes, data: Buffer) -> bool:
-        path.rename(path.with_name("aside"))  # kept, so that its inode number is not given again
+        path.rename(path.with_name("aside"))  # keep the file, so that its inode number is not reused
         path.write_bytes(DATA)
         return False
 
@@ -254,7 +254,7 @@ def test_in_a_batch_only_what_failed_is_missing(tmp_path: Path, monkeypatch: pyt
         return real(*args, **options)
 
     with monkeypatch.context() as patch:
-        if step == "fsync":  # of the folders; those that are made on the way sync their parent with it
+        if step == "fsync":  # Create the shard directories first, so that their creation adds no syncs of the parent.
             for block, _ in blocks:
                 (tmp_path / "blocks" / block[2:].hex()[:3]).mkdir(exist_ok=True)
         patch.setattr(os, step, fail_twice)
@@ -316,7 +316,7 @@ def test_a_full_disk(tmp_path: Path, who_refuses: str) -> None:
 
 def test_after_an_unclean_stop_a_limit_is_kept_by_counting_first(tmp_path: Path) -> None:
     limited = len(DATA) + 10
-    DiskStore(tmp_path).put(BLOCK, DATA)  # and no close
+    DiskStore(tmp_path).put(BLOCK, DATA)  # not closed, as in a crash
     store = DiskStore(tmp_path, max_size=limited)
     assert store.usage() == (0, 0, False)
     with pytest.raises(errors.NoSpace, match=f"max_size is {limited} and {len(DATA)} are in use"):

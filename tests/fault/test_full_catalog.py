@@ -1,4 +1,4 @@
-"""Pins can be removed when the disk is full to its last byte, however little was left when the node started."""
+"""Tests that pins can be removed on a completely full disk, however little space was free at startup."""
 
 from __future__ import annotations
 
@@ -40,5 +40,5 @@ assert Catalog(catalog.path).counts() == (1900, 100)
 
 @pytest.mark.parametrize("left", [0, 200_000, 400_000, 1_000_000, 1_200_000, 1_600_000, 2_600_000, 4_000_000])
 def test_pins_are_removed_on_a_full_disk(tmp_path: Path, left: int) -> None:
-    """`left`: the bytes that are free at the start, and then no more; 0: the disk becomes full later."""
+    """`left` is the number of bytes free at startup, before the disk fills up. With 0, the catalog is not reopened."""
     run_on_small_disk(tmp_path, "12m", REMOVE, left)

@@ -1,4 +1,4 @@
-"""A data directory on mergerfs, which drops syncfs and the fsync of folders: what reaches the disk below it."""
+"""Tests durability on mergerfs, which ignores syncfs and directory fsyncs, by tracing its calls to the real disk."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ store = DiskStore(sys.argv[1])
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Path:
-    """The folder that mergerfs shows."""
+    """The directory that backs the mergerfs mount."""
     if not (shutil.which("mergerfs") and shutil.which("strace") and os.access("/dev/fuse", os.W_OK)):
         pytest.skip("needs mergerfs, strace and /dev/fuse")
     if subprocess.run(["unshare", "--mount", "true"], capture_output=True, check=False).returncode:
@@ -49,7 +49,7 @@ def disk(tmp_path: Path) -> Path:
 
 
 def calls_below(disk: Path, program: str) -> str:
-    """The system calls that mergerfs makes while a program works on a store in it."""
+    """Return the system calls that mergerfs makes while a program uses a store on the mount."""
     words = ["unshare", "--mount", "sh", "-c", MOUNTED, "sh", str(disk.parent), sys.executable, START + program]
     done = subprocess.run(words, cwd=ROOT, capture_output=True, text=True, timeout=120, check=False)
     if done.returncode == 77:
@@ -59,7 +59,7 @@ def calls_below(disk: Path, program: str) -> str:
 
 
 def unsynced(calls: str) -> list[bytes]:
-    """The blocks whose file was not synced under its final name."""
+    """Return the blocks whose files were not synced under their final names."""
     synced = re.findall(r"fsync\(\d+<\S+/(\w+)>", calls)
     return [bytes(data) for block, data in BLOCKS if layout.block_name(block) not in synced]
 

@@ -1,4 +1,4 @@
-"""On a file system that can share, neither a store nor a get takes room for what the other file has."""
+"""Tests reflinks: on a file system that supports them, neither `store` nor `get` duplicates a file's data."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SIZE = 8 * MIB + 1000
 
 @pytest.fixture(scope="module", params=["xfs", "btrfs"])
 def disk(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """A small one of its own."""
+    """A small private file system with reflink support."""
     try:
         with kit_disk.disk(tmp_path_factory.mktemp("image"), request.param, 400 * MIB) as mounted:
             yield mounted
@@ -49,7 +49,7 @@ def test_what_is_stored_and_fetched_is_there_once(disk: Path) -> None:
         ]
     assert [it.block for it in taken] == [multihash(SHA2_256, data[at : at + MIB]) for at in range(0, SIZE, MIB)]
     assert all(it.is_local and it.token for it in taken) and used(disk) - before < MIB
-    (disk / "file").write_bytes(bytes(SIZE))  # whoever changes his file does not change what is stored
+    (disk / "file").write_bytes(bytes(SIZE))  # changing the source file must not change the stored blocks
     with open(disk / "again", "wb") as again:
         again.truncate(SIZE)
         for number, it in enumerate(taken):

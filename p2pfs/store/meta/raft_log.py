@@ -113,7 +113,7 @@ class RaftStorage(Ledger):
     def apply(self, entries: Iterable[LogEntry], level: AppliedState) -> Changed:
         """Apply committed commands to the rows. No sync is needed, because the log retains them until one happens."""
         def prepare() -> None:
-            if self.is_partial:  # It was elected regardless, and its first entry reports the loss.
+            if self.is_partial:  # The node was elected despite its partial table, and its first entry reports the loss.
                 self.remember({PARTIAL: "no"})
 
         changed = self._change([row for entry in entries for row in rows_of(entry)], level, None, prepare)

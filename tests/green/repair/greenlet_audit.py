@@ -1,4 +1,4 @@
-"""When an audit knows that it has taken account of all pins, and when not."""
+"""Tests how the audit tracks whether it has accounted for all pins, and that it collects no garbage until it has."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ HOUR_NS = 3600 * 1_000_000_000
 
 
 class Site:
-    """The audit of a node on its own. A pin comes in the middle of its walk, and cannot be walked right after it."""
+    """The audit of a single node, with a fake live set. A pin arrives during the walk and cannot be walked yet."""
 
     def __init__(self, folder: Path) -> None:
         self.world = World(1)
@@ -66,7 +66,7 @@ class Site:
         self.noted: list[Pin] = []
         self.is_readable = False
         self.is_damaged = False
-        """The walk does not come by all pins."""
+        """Whether the walk misses some pins."""
 
     def walk(self, since_ms: int, report: AuditReport, progress: Callable[[int], None]) -> None:
         self.noted = []
@@ -123,7 +123,7 @@ def test_pins_that_were_not_walked_before_collecting_take_a_walk_soon(
 def test_what_was_removed_lately_is_kept_also_where_the_pin_was_never_known(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, removed_h: int
 ) -> None:
-    """A node comes back, and hears of the removal after its walk; the grace is two hours."""
+    """A restarted node learns of a removal only after its walk. The grace period is two hours."""
     now_ns = age_clock.now_ns() + 10 * HOUR_NS
     monkeypatch.setattr(age_clock, "now_ns", lambda: now_ns)
     site = Site(tmp_path)

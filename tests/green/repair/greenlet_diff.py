@@ -1,4 +1,4 @@
-"""What a node that gives its shards away has to leave to the others before it goes: leaves, and branches too."""
+"""Tests the comparison of disk and live set, mainly which leaves and branches a draining node must still hand over."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SIZE = 1000
 
 
 class Site:
-    """A node that drains, among four others, and what pins want two copies of."""
+    """A draining node with four peers, and a live set whose blocks need two replicas."""
 
     def __init__(self, folder: Path) -> None:
         self.world = World(5)
@@ -34,7 +34,7 @@ class Site:
         self.inventory = Inventory(folder, 1 << 20)
 
     def keep(self, is_branch: bool) -> Multihash:
-        """A wanted block that is here."""
+        """Store a random block locally and add it to the live set."""
         data = random.randbytes(SIZE)
         block = multihash(SHA2_256, data)
         self.world.local.put(block, memoryview(data))
@@ -46,7 +46,7 @@ class Site:
             self.world.peers[id].blocks[block] = b""
 
     def left(self, block: Multihash) -> tuple[int, AuditReport]:
-        """Blocks that the others do not hold yet, after a look at the part of this one."""
+        """Compare this block's part, and return the number of surplus blocks and the report."""
         report = AuditReport()
         self.standing.compare(self.inventory, [part_of(block)], report, GcResult(0), lambda done: None)
         return self.standing.surplus.blocks, report

@@ -1,4 +1,4 @@
-"""What the other members hear of a disk that fails, and when it loses its shards."""
+"""Tests how a disk failure is published to other members, and when the node loses its shards."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ CONFIG = SimpleNamespace(
 
 
 class Disk(MemoryStore):
-    """One that can fail, hang, or be another."""
+    """A store whose disk can fail, hang, or appear to have been replaced."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -38,7 +38,7 @@ class Disk(MemoryStore):
 
 
 class Site:
-    """A node with such a disk."""
+    """A node with a `Disk` and its monitor."""
 
     def __init__(self) -> None:
         self.world = World(1)

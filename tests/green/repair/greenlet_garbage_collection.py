@@ -1,4 +1,4 @@
-"""What may be collected by age (`tests/unit/store/blocks/test_age_clock.py`: no step of a clock makes a block old)."""
+"""Tests which blocks are collected, and what blocks a collection. `test_age_clock.py` covers clock steps."""
 
 from __future__ import annotations
 

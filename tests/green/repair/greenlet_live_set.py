@@ -1,4 +1,4 @@
-"""What the audit knows of pins that come while it is at work."""
+"""Tests how the live set handles pins that arrive between walks, and walks that fail or miss pins."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.green.world import contents_of
 
 
 class Here:
-    """A disk and a catalog without threads."""
+    """A fake local store and catalog that run jobs inline."""
 
     def __init__(self) -> None:
         self.catalog = self
@@ -47,7 +47,7 @@ class Here:
 
 
 class Lacking:
-    """A disk, and peers, without a single block."""
+    """A fake local store and fetcher that have no blocks."""
 
     def __init__(self) -> None:
         self.store = self
@@ -78,7 +78,7 @@ def test_pins_that_are_too_many_to_be_noted_take_a_walk(
     for size in batches:
         known.note(pins[len(here.live) : len(here.live) + size])
         here.live = pins[: len(here.live) + size]
-    # Nothing may be collected by an inventory that lacks them, not even when it is asked again.
+    # A live set that is missing these pins must never permit collection, even on a second call.
     assert not known.enter_recent(heard.append)
     assert not known.enter_recent(heard.append)
     assert heard == []
@@ -112,7 +112,7 @@ def test_a_walk_that_failed_does_not_cost_the_next_one_its_inventory(
 def test_pins_that_came_are_entered_slice_by_slice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, memory_bytes: int
 ) -> None:
-    """What a pin wants may be more than fits into memory."""
+    """The blocks of a single pin may not fit into memory."""
     monkeypatch.setattr(live_set, "INVENTORY_BYTES", memory_bytes)
     monkeypatch.setattr(live_set, "SLICE", 100)
     here, heard = cast(Any, Here()), list[LiveSetUpdate]()

@@ -1,4 +1,4 @@
-"""The search for the pins that lost something: nobody waits for it, and it ends with what is lost in the end."""
+"""Tests the search for pins with lost blocks: it runs in the background and ends with the latest set of losses."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(4)]
 
 
 class Catalog:
-    """One pin a block. Reading them waits for `gate`."""
+    """A fake catalog with one pin per block. Listing the pins waits for `gate`."""
 
     def __init__(self) -> None:
         self.catalog = self

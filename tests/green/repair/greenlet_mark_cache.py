@@ -1,4 +1,4 @@
-"""A walk that leaves out what did not change wants just what a first walk would."""
+"""Tests that a walk which reuses unchanged segments builds the same live set as a full walk."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NEVER_MS = 2**62
 
 
 class Buckets(Lacking):
-    """A real ledger, and beside it what its objects want."""
+    """A real ledger, with a model of the blocks that its objects reference."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
@@ -51,7 +51,7 @@ class Buckets(Lacking):
         return self.branches[cid]
 
     def change(self, contents: dict[int, int | None]) -> None:
-        """By key a content, of which the odd ones have a branch; None removes it."""
+        """Write objects, given as a content number per key. Odd contents have a branch, and None removes the key."""
         self.whole_up_to += 1
         with self.ledger.writing(is_synced=False):
             self.ledger.take([
@@ -72,7 +72,7 @@ class Buckets(Lacking):
         return json.dumps({"cid": str(root)})
 
     def walk(self) -> int:
-        """Check what a walk finds; how many rows it read."""
+        """Walk, check the live set against the model, and return the number of rows read."""
         self.rows_read, report = 0, AuditReport()
         self.live_set.walk(NEVER_MS, report, lambda done: None)
         found = {it.block: it.copies for part in range(256) for it in self.live_set.inventory.bucket(part).values()}
@@ -83,7 +83,7 @@ class Buckets(Lacking):
 
 @pytest.fixture
 def buckets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Buckets]:
-    """Forty objects in four strata; the inventory is partly on disk."""
+    """Forty objects in four segments, with a live set that partly spills to disk."""
     monkeypatch.setattr(mark_cache, "SEGMENT_BLOCKS", 10)
     monkeypatch.setattr(mark_cache, "PAGE", 5)
     monkeypatch.setattr(mark, "REST", 0)

@@ -1,4 +1,4 @@
-"""Repair with a fetcher that is scripted: what is fetched, what is left to others, and how often it is tried."""
+"""Tests resync with a scripted fetcher: what is fetched, what is left to other nodes, and how retries back off."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ LIVE = Live(multihash(SHA2_256, DATA), 2, len(DATA), False)
 
 
 class Others:
-    """The other members, as the fetcher shows them."""
+    """A fake fetcher that stands in for the other members."""
 
     def __init__(self) -> None:
         self.has_it = True
@@ -49,7 +49,7 @@ class Others:
 
 
 class Site:
-    """A repair on a disk in memory."""
+    """A running `Repair` with an in-memory store."""
 
     def __init__(self, max_size: int | None = None) -> None:
         self.others = Others()
@@ -61,7 +61,7 @@ class Site:
         self.repair.start()
 
     def compare(self) -> None:
-        """What a comparison that finds the block missing does."""
+        """Queue the block, as a comparison does when it finds the block missing."""
         self.repair.backlog.replace(part_of(LIVE.block), [LIVE])
         self.repair.wake()
 
@@ -97,7 +97,7 @@ def test_a_bad_copy_is_replaced_whatever_the_backlog_says(site: Site) -> None:
 def test_a_bad_copy_that_stays_in_its_place_is_not_called_healed(
     site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The disk does not let go of it, and says of a good one that it is here already: the length is the same."""
+    """The corrupt file cannot be moved, and has the right length, so `put` reports that the block already exists."""
 
     def read(block: Multihash, into: memoryview) -> int:
         raise errors.Corrupt("it could not be moved to quarantine")
@@ -177,7 +177,7 @@ def test_without_room_what_a_member_that_drains_holds_is_given_to_the_next_rank(
 
 
 def test_what_finds_no_room_anywhere_is_fetched_less_and_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On a full cluster, or a disk that takes no writes: else all of it would come again and again, for nothing."""
+    """Without backoff, a full cluster or an unwritable disk would fetch the same blocks over and over."""
     monkeypatch.setattr(resync, "RETRY_S", 1000.0)
     site = Site(max_size=len(DATA) - 1)
     site.others.holding = {"b"}
@@ -199,7 +199,7 @@ def test_what_finds_no_room_anywhere_is_fetched_less_and_less_often(monkeypatch:
 def test_a_bad_copy_that_is_not_replaced_at_once_is_left_to_a_comparison(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It would be missing, and no figure would say so, until the next walk in an hour."""
+    """Otherwise no statistic would show the missing replica until the next walk, an hour later."""
     left = 0
 
     def note() -> None:

@@ -1,4 +1,4 @@
-"""The scrub's worker on real greenlets and a real disk: runs, interruptions, failures, a full disk."""
+"""Tests the scrub worker with real greenlets and a real disk: runs, interruptions, failures and a full disk."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def local(tmp_path: Path) -> Iterator[LocalStore]:
 
 
 class World:
-    """A scrub that can be begun again, and a configuration that can be changed."""
+    """A scrub that can be restarted, with a configuration that can be changed."""
 
     def __init__(self, local: LocalStore, folder: Path) -> None:
         self.local = local
@@ -62,7 +62,7 @@ class World:
         self.path(block).write_bytes(b"rotten")
 
     def make_old(self) -> None:
-        """The data directory was made ten days ago."""
+        """Backdate the data directory's creation by ten days."""
         born = (self.folder / "format").stat().st_mtime - 10 * DAY_S
         os.utime(self.folder / "format", (born, born))
 
@@ -169,7 +169,7 @@ def test_a_bad_copy_that_stays_in_its_place_is_neither_healed_nor_proven(
 
 def test_a_stop_ends_a_run_and_keeps_what_it_proved(world: World) -> None:
     world.make_old()
-    world.set_rate(64 * 1024)  # a block a second
+    world.set_rate(64 * 1024)  # one block per second
     scrub = world.new()
     scrub.start()
     run = scrub.run_now()
@@ -187,7 +187,7 @@ def test_a_stop_ends_a_run_and_keeps_what_it_proved(world: World) -> None:
 
 
 def test_in_the_background_everything_is_verified_within_the_period(world: World) -> None:
-    """Late by far: it reads as fast as it may, without anybody asking."""
+    """A scrub that is far overdue reads at its maximum rate, without a request."""
     world.config = dataclasses.replace(world.config, storage=Storage(scrub_period=60.0))
     world.make_old()
     scrub = world.new()
@@ -202,10 +202,10 @@ def test_in_the_background_everything_is_verified_within_the_period(world: World
 
 
 def test_a_run_takes_over_from_the_background_at_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the middle of a shard, which is then not proven; and it does not wait for the background's next block."""
+    """The run interrupts a shard, which stays unverified, and does not wait for the next background block."""
     monkeypatch.setattr(world.local.store, "iterate", lambda shard: iter(NAMES if shard == 0 else ()))
     world.make_old()
-    world.set_rate(64 * 1024)  # a block a second, after the first 30
+    world.set_rate(64 * 1024)  # one block per second, after the first 30
     world.config = dataclasses.replace(world.config, storage=Storage(scrub_period=DAY_S))
     scrub = world.new()
     scrub.start()

@@ -1,4 +1,4 @@
-"""No step of the machine's clock makes a block older than it is."""
+"""Tests that no step of the system clock makes a block look older than it is."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ STEPS = st.lists(st.tuples(st.integers(0, 2 * DAY), st.integers(-2 * DAY, 2 * DA
 
 
 class Clocks:
-    """In place of the module `time`: both clocks stand still unless they are told to go."""
+    """Replaces the `time` module with a wall clock and a steady clock that advance only on request."""
 
     def __init__(self) -> None:
         self.wall = 1_800_000_000 * SECOND
@@ -83,7 +83,7 @@ def test_a_block_that_came_while_the_clock_was_behind_is_young_when_it_is_right_
         assert store.put(block, data) if how == "put" else store.has(block, renew=True)
         clocks.wall += DAY
         seen = store.seen(block)
-        assert seen and abs(age_clock.now_ns() - seen.token) <= 2 * SECOND  # some file systems keep even seconds only
+        assert seen and abs(age_clock.now_ns() - seen.token) <= 2 * SECOND  # some file systems round to two seconds
 
 
 def test_the_clocks_are_those_of_the_machine() -> None:

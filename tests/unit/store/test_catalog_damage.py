@@ -1,4 +1,4 @@
-"""One damaged or outdated file of the catalog changes no answer; with two, the catalog says that it lacks records."""
+"""Tests catalog damage. One damaged or stale file changes no query result, and two mark the catalog as incomplete."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Files:
 
     @contextlib.contextmanager
     def opened(self) -> Iterator[Catalog]:
-        """As a node does it."""
+        """Open the catalog with its journal, as a node does."""
         with contextlib.closing(Catalog(self.database)) as catalog:
             catalog.refill(self.journal)
             catalog.keep_journal(self.journal)
@@ -56,7 +56,7 @@ class Files:
             file.write(bytes([self.saved[path][bit // 8] ^ 1 << bit % 8]))
 
     def live_bits(self) -> list[int]:
-        """Those of the database's b-tree pages, without their free space (sqlite.org/fileformat.html)."""
+        """Return the bit offsets of the database's b-tree pages, except free space (sqlite.org/fileformat.html)."""
         data, found = self.saved[self.database], list[int]()
         for page in range(0, len(data), 4096):
             head = page or 100
@@ -112,7 +112,7 @@ def test_a_record_that_changes_while_the_node_runs_is_not_returned(files: Files,
 
 
 def test_a_flipped_removed_flag_of_a_pin_that_expires_is_noticed(files: Files) -> None:
-    """The digest leaves that flag out. In a record's header, 8 is the number 0 and 9 the number 1."""
+    """The digest omits this flag. In an SQLite record header, serial type 8 is the integer 0 and 9 is 1."""
     key = re.escape(PINS[10].cid.encode() + b"expires")
     found = re.search(rb"\x08...(?=%s\x0a)" % key, files.saved[files.database], re.DOTALL)
     assert found
@@ -219,7 +219,7 @@ def test_an_older_database_beside_a_damaged_journal_lacks_records(files: Files) 
 
 def test_a_loss_is_remembered_until_the_operator_accepts_it(files: Files) -> None:
     files.journal.write_bytes(b"".join(files.saved[files.journal].splitlines(keepends=True)[:-1]))
-    for _ in range(2):  # the second time from a journal that the incomplete catalog wrote
+    for _ in range(2):  # the second round loads a journal that the incomplete catalog wrote
         lose(files.database)
         with files.opened() as catalog:
             assert catalog.lacks_records()

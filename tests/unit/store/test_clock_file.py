@@ -1,4 +1,4 @@
-"""The file `clock`: what is lost or damaged never makes a node trust a later time."""
+"""Tests the `clock` file. Losing or damaging it never makes a node trust a later time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Durable files, the lock and the format of a data directory."""
+"""Tests the data directory: durable writes, the process lock and the format version."""
 
 import errno
 import os

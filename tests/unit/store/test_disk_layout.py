@@ -1,4 +1,4 @@
-"""Names of files and folders in a data directory."""
+"""Tests the names of block files and shard directories."""
 
 import hashlib
 

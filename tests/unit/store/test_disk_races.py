@@ -1,4 +1,4 @@
-"""Threads that meet within one block or shard, brought about by force instead of by luck."""
+"""Tests races between threads on one block or shard, with forced interleavings."""
 
 import os
 import threading
@@ -100,7 +100,7 @@ def test_a_block_in_a_folder_that_another_thread_has_just_made_waits_until_the_f
     store: DiskStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     blocks = tmp_path / "blocks"
-    (blocks / DATA_FOLDER).mkdir()  # the other thread comes no further
+    (blocks / DATA_FOLDER).mkdir()  # as if another thread had created it and stalled before the sync
     synced: list[str] = []
     monkeypatch.setattr(folders, "sync_folder", synced.append)
     assert store.put(BLOCK, DATA)

@@ -1,4 +1,4 @@
-"""New folders of shards share the sync of their parent."""
+"""Tests that new shard directories share one sync of their parent."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The inventory of an audit: nothing is forgotten, in memory, on disk, and when the disk is full."""
+"""Tests that the live set's table loses no block: in memory, spilled to disk, or on a full disk."""
 
 import errno
 import os
@@ -31,7 +31,7 @@ def everything(found: Inventory) -> dict[bytes, Live]:
 
 
 def merged(entered: Iterable[Live]) -> dict[bytes, Live]:
-    """As the contract says: the largest copies, a branch if it ever was one."""
+    """Merge records as specified: the highest replica count and size, and a branch if any record says so."""
     found: dict[bytes, Live] = {}
     for live in entered:
         other = found.get(live.block, live)
@@ -96,7 +96,7 @@ def test_duplicates_are_merged_wherever_they_are(
 
 
 def test_a_full_disk_costs_memory_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    left = 200  # the second time that memory is full, behind what was written the first time
+    left = 200  # fail during the second spill, after the first has written its records
 
     def write_all(fd: int, data: memoryview) -> None:
         nonlocal left

@@ -1,4 +1,4 @@
-"""The file that proves which shards were verified: any damage to it costs work, and never claims coverage."""
+"""Tests the scrub state file. Damage to it only causes extra work, and never marks a shard as verified."""
 
 from __future__ import annotations
 

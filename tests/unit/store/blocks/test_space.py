@@ -1,4 +1,4 @@
-"""Reservations and figures of a data directory."""
+"""Tests the space reservations and usage counters of a data directory."""
 
 import os
 from pathlib import Path
@@ -95,7 +95,7 @@ def test_figures_after_an_unclean_stop_are_the_old_ones_and_called_so(tmp_path: 
     space.reserve(7)
     space.keep(5, 7)
     space.save()
-    make(tmp_path, is_new=False)  # and no save
+    make(tmp_path, is_new=False)  # not saved, as in a crash
     again = make(tmp_path, max_size=10, is_new=False)
     assert again.usage() == (1, 7, False) and again.needs_count
     assert not make(tmp_path, is_new=False).needs_count, "without a limit nothing depends on them"
@@ -119,7 +119,7 @@ def test_a_count_follows_changes_in_shards_that_it_has_passed(tmp_path: Path) ->
     space = make(tmp_path, is_new=False)
     space.begin_count()
     assert space.count_shard(0, 2, 20, lambda: True)
-    for shard in (0, 1):  # one that is counted, one that is to come and will show it
+    for shard in (0, 1):  # shard 0 is already counted, and the scan of shard 1 will include its block
         space.reserve(5)
         space.keep(shard, 5)
     assert not space.count_shard(1, 99, 99, lambda: False), "it changed meanwhile: to be looked at again"

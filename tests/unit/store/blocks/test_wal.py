@@ -1,4 +1,4 @@
-"""Many small blocks are durable by a log, whatever a loss of power does to their own files."""
+"""Tests that the write-ahead log keeps small blocks durable, whatever a power loss does to their own files."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ BLOCKS = [(multihash(SHA2_256, data), data) for data in DATA]
 
 
 def lose_power(folder: Path) -> None:
-    """What was not synced is gone, or has no content, or the wrong one."""
+    """Simulate a power loss: each block file is deleted, emptied or zeroed."""
     files = sorted(path for path in (folder / "blocks").rglob("*") if path.is_file())
     for number, path in enumerate(files):
         size = path.stat().st_size
@@ -125,13 +125,13 @@ def test_a_crash_in_a_batch_leaves_whole_blocks_only(tmp_path: Path, step: str, 
     lose_power(tmp_path)
     again = DiskStore(tmp_path)
     there = [again.read(block, BUFFER) for block, _ in BLOCKS if again.has(block)]
-    # What was written before its sync may be there after all.
+    # Records that were written but not yet synced may survive too.
     assert len(there) == (0 if (step, call) == ("write", 1) else len(BLOCKS))
     assert again.quarantined() == 0 and again.recount().blocks == len(there)
 
 
 def test_where_syncfs_does_nothing_no_log_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As on FUSE; tests/fault/test_fuse.py has a real one."""
+    """This simulates FUSE. tests/fault/test_fuse.py uses a real mount."""
     synced: list[str] = []
     monkeypatch.setattr(folders, "has_full_sync", lambda path: False)
     monkeypatch.setattr(blockfile, "sync_file", synced.append)

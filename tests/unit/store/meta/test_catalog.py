@@ -1,4 +1,4 @@
-"""The catalog on disk: merging, reading, digests, damage, snapshots."""
+"""Tests the on-disk catalog: merges, queries, digests, damage and the journal."""
 
 from __future__ import annotations
 
@@ -436,7 +436,7 @@ def journal(path: Path) -> Path:
 
 
 def opened(path: Path, journal: Path) -> Catalog:
-    """As a node does it."""
+    """Open the catalog with its journal, as a node does."""
     catalog = Catalog(path)
     catalog.refill(journal)
     catalog.keep_journal(journal)
@@ -445,7 +445,7 @@ def opened(path: Path, journal: Path) -> Catalog:
 
 @contextlib.contextmanager
 def full_disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """No file grows: what is written over bytes that are there is taken, and one more byte of anything else."""
+    """Simulate a full disk: a write can overwrite existing bytes, and an append is cut short after one byte."""
     write = os.pwrite
 
     def cut(fd: int, data: bytes, offset: int) -> int:
@@ -457,7 +457,7 @@ def full_disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 def readable_lines(journal: Path) -> list[Pin]:
-    """The records of one that says not to be whole."""
+    """Return the records of a journal that is marked as incomplete."""
     bad: list[str] = []
     pins = list(read_snapshot(journal, bad.append))
     assert len(bad) == 1 and "could not be added" in bad[0]
@@ -543,7 +543,7 @@ def test_a_journal_that_is_not_current_at_the_start_is_written_anew(path: Path, 
         catalog = opened(path, journal)
         catalog.merge([pin(10)])
         catalog._db.close()
-        journal.write_bytes(kept)  # power was lost before the line was on disk
+        journal.write_bytes(kept)  # power was lost before the appended line reached the disk
     catalog = opened(path, journal)
     catalog.tend_journal()
     assert set(all_lines(journal)) == set(everything(catalog))
@@ -808,7 +808,7 @@ def test_a_catalog_that_could_not_be_filled_again_says_that_it_lacks_records(
     monkeypatch.setattr(catalog, "read_snapshot", fail)
     with pytest.raises(OSError, match="failing"):
         catalog.begin_anew()
-    # Nobody may collect by this, and nobody may write over what can still be read one day.
+    # This catalog must not permit garbage collection, nor overwrite a journal that may be readable later.
     assert catalog.recall(ANEW) == "yes"
     catalog.tend_journal()
     catalog.close()
@@ -825,7 +825,7 @@ def test_what_keeps_a_catalog_from_being_filled_again_is_got_over_by_the_next_ca
     catalog = opened(path, journal)
     catalog.merge([pin(number) for number in range(10)])
     catalog.tend_journal()
-    for number in range(2000):  # so many that it would be written anew, from what the catalog has
+    for number in range(2000):  # enough to trigger a rewrite from the catalog's contents
         catalog.merge([pin(1, stamp=2 + number)])
     before = journal.read_bytes()
 
@@ -892,7 +892,7 @@ def test_a_name_that_is_no_text_any_more_is_damage(catalog: Catalog) -> None:
 
 
 def test_some_names_that_begin_so_and_the_last_one(path: Path) -> None:
-    """What a shell takes for the common beginning of those that it gets has to be that of all."""
+    """A shell completes to the common prefix of the names returned, which must equal that of all matching names."""
     catalog = Catalog(path)
     names = ["", "a", "a*b", "a1", "a2", "a2", "a3", "ab", "a\U0010fffe", "b"]
     catalog.merge([pin(number, name) for number, name in enumerate(names)])
@@ -905,7 +905,7 @@ def test_some_names_that_begin_so_and_the_last_one(path: Path) -> None:
 
 
 def test_what_kept_room_for_a_full_disk_does_not_keep_it_from_being_made_later(path: Path) -> None:
-    """A node was killed between two steps, and left the table that had taken the room."""
+    """A node was killed during preallocation and left the temporary table behind."""
     Catalog(path).close()
     db = sqlite3.connect(path)
     db.execute("CREATE TABLE room (x BLOB)")
@@ -941,7 +941,7 @@ def test_a_journal_that_is_put_back_makes_a_catalog_whole_again(path: Path, jour
     catalog = opened(path, journal)
     catalog.remember(ANEW, "yes")
     catalog.close()
-    # Its own journal proves nothing.
+    # A journal that the incomplete catalog wrote itself does not make it complete.
     catalog = opened(path, journal)
     assert catalog.recall(ANEW) == "yes"
     catalog.close()
@@ -981,7 +981,7 @@ def test_a_bad_line_costs_that_line_only_and_the_file_is_kept(
 
 
 def test_with_lines_that_are_lost_nothing_counts_as_seen_or_let_go_of(path: Path, journal: Path) -> None:
-    """Else those who have these pins would take them for removed ones when they come back."""
+    """Otherwise members that still have these pins would treat them as removed when they reconnect."""
     write_snapshot(journal, [pin(number) for number in range(10)], 10, {"purged_until": "77", COMPARED + "other": "78"})
     journal.write_bytes(journal.read_bytes().replace(b'"created"', b'"cre\x00ted"', 1))
     catalog = opened(path, journal)
@@ -1095,7 +1095,7 @@ def test_a_flipped_byte_hides_no_pin(
     catalog.close()
     content = path.read_bytes()
     found = 0
-    for match in re.finditer(b"this one", content):  # in the table, and in each index that lists it
+    for match in re.finditer(b"this one", content):  # in the table, and in each index that contains the name
         with path.open("r+b") as file:
             file.seek(match.start())
             file.write(b"T")

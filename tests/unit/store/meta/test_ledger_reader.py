@@ -1,4 +1,4 @@
-"""The ledger on disk: its rows are those of the changes, and another one gets to be its equal page by page."""
+"""Tests the on-disk ledger: applying changes, persisting Raft state, and syncing a replica with snapshot chunks."""
 
 import json
 import sqlite3
@@ -23,7 +23,7 @@ DAY_MS = 24 * 3600 * 1000
 
 
 def begun(path: Path) -> RaftStorage:
-    """A ledger in a data directory."""
+    """Prepare a data directory and open a ledger in it."""
     prepare_data_dir(path.parent)
     return RaftStorage(path)
 
@@ -63,7 +63,7 @@ def test_pages_bring_another_one_level(changes: list[tuple[int, int | None]], da
             wanted.pop(place(key), None)
             if text is not None:
                 wanted[place(key)] = text
-            if data.draw(st.booleans()):  # it learns some while it goes on
+            if data.draw(st.booleans()):  # transfer some chunks while writes continue
                 learn(one, other)
         while learn(one, other):
             pass

@@ -1,4 +1,4 @@
-"""A damaged ledger is never served. It is rebuilt whole from what is left, or says that it may lack rows."""
+"""Tests ledger recovery. A damaged ledger is never served: it is fully rebuilt, or else marked as partial."""
 
 import contextlib
 import json
@@ -27,7 +27,7 @@ TERMS = (TermStart(1, 11),)
 
 
 class Node:
-    """A data directory, and what its ledger should have."""
+    """A data directory with a ledger, and the rows that the ledger should have."""
 
     def __init__(self, folder: Path, voters: tuple[str, ...] = ("b/1", "c/1")) -> None:
         prepare_data_dir(folder)
@@ -80,7 +80,7 @@ def overwrite(path: Path, offset: int, data: bytes) -> None:
 
 
 def flip(path: Path, text: bytes, at: int) -> None:
-    """Wherever that text is: free space may have copies of it."""
+    """Flip a bit in every occurrence of `text`, since free pages may hold stale copies of it."""
     changed = text[:at] + bytes([text[at] ^ 1]) + text[at + 1 :]
     data = path.read_bytes()
     assert text in data
@@ -131,7 +131,7 @@ def test_an_index_that_hides_a_row_is_noticed_before_garbage_is_collected(node: 
     data = node.path.read_bytes()
     leaf = next(at for at in range(PAGE, len(data), PAGE) if data[at] == 10 and b"key0100" in data[at : at + PAGE]
                 and b"cid" not in data[at : at + PAGE])
-    overwrite(node.path, leaf + 4, bytes([data[leaf + 4] - 1]))  # the number of its cells
+    overwrite(node.path, leaf + 4, bytes([data[leaf + 4] - 1]))  # the page's cell count
     with contextlib.closing(LedgerReader(node.path)) as reader:
         assert len(reader.written(0, 99, 1000)) == len(node.rows) - 1
         with pytest.raises(errors.Corrupt):
@@ -244,7 +244,7 @@ def test_a_copy_is_another_voter_unless_it_is_the_only_one(tmp_path: Path, other
 
 
 def format_1(folder: Path) -> Path:
-    """As e02f8ee wrote it."""
+    """Create a ledger in format 1, as commit e02f8ee wrote it."""
     prepare_data_dir(folder)
     raise_format(str(folder))
     with contextlib.closing(sqlite3.connect(folder / "ledger.sqlite")) as db, db:
@@ -259,7 +259,7 @@ def format_1(folder: Path) -> Path:
 def test_format_1_is_migrated_or_salvaged(tmp_path: Path, is_damaged: bool) -> None:
     path = format_1(tmp_path)
     if is_damaged:
-        overwrite(path, 2 * PAGE, bytes(PAGE))  # its index
+        overwrite(path, 2 * PAGE, bytes(PAGE))  # the index of the rows
     with contextlib.closing(open_ledger(path, "a")) as ledger:
         assert (len(list(ledger.all_rows())), ledger.saved().is_partial) == (20, is_damaged)
         assert (ledger.id == "1") != is_damaged

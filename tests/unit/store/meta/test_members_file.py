@@ -1,4 +1,4 @@
-"""The members that are remembered from one start of a node to the next."""
+"""Tests the member list that a node persists across restarts."""
 
 from __future__ import annotations
 
