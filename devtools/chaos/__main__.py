@@ -1,10 +1,10 @@
-"""`make chaos`: real nodes, a workload, seeded faults; exit 0 when every promise held, 1 with the one that broke.
+"""`make chaos`: runs a workload on real nodes under seeded faults. Exits with 1 if an invariant is violated.
 
     python -m devtools.chaos [--nodes=7] [--minutes=3] [--seed=N] [--faults=LIST] [--loopback|--netns] [--keep=DIR]
 
-docs/TESTING.md says what each fault does and what is checked. As root, nodes get network namespaces and small disks of
-their own; without, all are on loopback, and the faults that need more are left out. The same seed, nodes and faults
-make the same plan of faults (--plan shows it) and the same choices of the users.
+docs/TESTING.md describes each fault and each check. As root, every node gets its own network namespace and a small
+disk. Otherwise all nodes use loopback, and faults that need more are skipped. The same seed, nodes and faults give the
+same fault plan (--plan prints it) and the same client choices.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ from devtools.chaos.workload import Key, Worker
 from devtools.chaos.world import Broken, World
 
 WORKERS = 3
-"""Threads of users."""
+"""Number of client threads."""
 NOTICED_S = 8.0
-"""Nodes look every 5 s whether there is room again."""
+"""Nodes check every 5 s whether they have free space again."""
 FIRST_S = 3.0
-"""Quiet at the begin, so that there is something to hurt."""
+"""Time before the first fault, so that there is data to damage."""
 
 
 class Chaos:
-    """One run. After `run`, `broken` says which promises did not hold, and `report` all figures."""
+    """One chaos run. After `run`, `broken` lists the violated invariants and `report` has all figures."""
 
     def __init__(self, folder: Path, seed: int, size: int, kinds: list[str], use_netns: bool | None = None) -> None:
         self.folder = folder
         self.seed = seed
         self.broken: list[tuple[str, str]] = []
-        """(promise, evidence)"""
+        """Pairs of invariant and evidence."""
         self.report: dict[str, Any] = {}
         self._leave = threading.Event()
         self._lines = (folder / "chaos.log").open("a", encoding="utf-8")
@@ -65,12 +65,12 @@ class Chaos:
         return [key for worker in self._workers for key in list(worker.keys)]
 
     def say(self, text: str) -> None:
-        """A line, with the time since the begin, into the folder's chaos.log."""
+        """Append a line with the elapsed time to chaos.log."""
         self._lines.write(f"{time.monotonic() - self._begin:8.2f} {text}\n")
         self._lines.flush()
 
     def fail(self, promise: str, evidence: str) -> None:
-        """Remember what broke, and end the run."""
+        """Record a violated invariant and end the run."""
         self.say(f"BROKEN {promise}: {evidence}")
         self.broken.append((promise, evidence))
         self._leave.set()
@@ -78,7 +78,7 @@ class Chaos:
     # --- the run ---------------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
-        """The whole of it."""
+        """Start the cluster, inject faults for `seconds`, run the final checks and fill in `report`."""
         with self._lines, self.world:
             self._begin = time.monotonic()
             self._kinds = self._faults.possible(self._kinds)
@@ -116,7 +116,7 @@ class Chaos:
             self._leave.wait(seconds)
         finally:
             self._leave.set()
-            # Users go on until the last fault is over: what is broken then was not broken by the end.
+            # Clients keep running until the last fault has ended, so that stopping them cannot cause a failure.
             for thread in trouble:
                 thread.join()
             users.set()
@@ -148,10 +148,11 @@ class Chaos:
             self.say(f"healed {len(damaged)} blocks of {step}")
 
     def _end(self, idle: dict[str, int]) -> None:
-        """All trouble is over: what has to be true now."""
+        """Check the invariants that must hold once all faults have ended."""
         self._leaders.judge()
         if self._played["full"]:
-            # What found no room is with others, and all is well; the node fetches it once it has looked for room again.
+            # Blocks that did not fit are on other nodes, so the cluster is healthy. The node fetches them after its
+            # next check for free space.
             time.sleep(NOTICED_S)
         self.say("the end: waiting until all is healthy")
         self.report["heal_at_end_s"] = round(self._judge.wait_healthy(), 1)
@@ -190,7 +191,7 @@ class Chaos:
 
 
 def show(report: dict[str, Any]) -> str:
-    """The report for people."""
+    """Format the report as text."""
     lines = [f"  {key:<22} {value}" for key, value in report.items()
              if not isinstance(value, (dict, list))]
     for section in ("faults", "disks", "resources", "greenlets", "operations"):
@@ -202,7 +203,7 @@ def show(report: dict[str, Any]) -> str:
 
 
 def parse(argv: list[str] | None = None) -> argparse.Namespace:
-    """The command's options."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(
         prog="python -m devtools.chaos", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=7, help="how many (7, of which 5 vote); at least 3")
@@ -223,14 +224,14 @@ def parse(argv: list[str] | None = None) -> argparse.Namespace:
 
 
 def main() -> int:
-    """Run it and tell how it ended."""
+    """Run the test, print its result and return the exit code."""
     wanted = parse()
     if wanted.plan:
         for name, lane in lanes(wanted.seed, wanted.faults, wanted.nodes).items():
             for step in itertools.islice(lane, 20):
                 print(f"{name}: {step}, then {step.gap_s:.1f} s")
         return 0
-    # So that a terminated run removes its namespaces and disks, too.
+    # A terminated run must also remove its namespaces and disks.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
     if wanted.keep:
         wanted.keep.mkdir(parents=True)

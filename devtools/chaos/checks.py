@@ -1,4 +1,4 @@
-"""What is looked at while it goes on, and when it is over: resources, healing, and the truth of the disks."""
+"""The checks during and after a chaos run: resource usage, self-healing, and the contents of the disks."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 MIB = 1024 * 1024
 SAMPLE_S = 1.0
 WARM_S = 15.0
-"""A process that is younger still grows."""
+"""Younger processes are not sampled, because they are still growing."""
 HEAL_S = 120.0
-"""Damage is gone within this time, though nodes come and go meanwhile."""
+"""Time limit for repairing damage, even while nodes go down and come back."""
 END_S = 120.0
-"""When all trouble is over, everything is healthy within this time."""
+"""Time limit for the cluster to become healthy after the last fault."""
 COLLECT_S = 90.0
-"""Then, what nothing wants is gone within this time: gc_grace, and some audits."""
+"""Time limit for collecting all garbage after that: gc_grace plus a few audits."""
 MEMORY_GROWTH = (1.3, 32 * MIB)
-"""The last third may be so much larger than the first: by this factor and that many bytes."""
+"""Allowed memory growth from the first third of the run to the last: a factor, plus a number of bytes."""
 MAX_MORE = 40
-"""Descriptors more than at the begin: connections to members come and go."""
+"""Allowed growth in file descriptors, since connections to members open and close."""
 MAX_GREENLETS_MORE = 10
-"""Of those that serve no connection: workers have a few that come and go."""
+"""Allowed growth in greenlets that serve no connection, since workers have a few short-lived ones."""
 MIN_SAMPLES = 60
 PAGE_ROWS = 500
 
@@ -50,7 +50,7 @@ Fail = Callable[[str, str], None]
 
 
 class Sample(NamedTuple):
-    """One look at one process."""
+    """One measurement of one process."""
 
     at_s: float
     memory: int
@@ -58,7 +58,7 @@ class Sample(NamedTuple):
 
 
 class Watch:
-    """Samples memory and descriptors of all nodes, each second, in a thread of its own."""
+    """Samples the memory and file descriptors of all nodes every second, in its own thread."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -66,10 +66,10 @@ class Watch:
         self.samples: list[Sample] = []
 
     def run(self, leave: threading.Event) -> None:
-        """Until `leave` is set."""
+        """Take samples until `leave` is set."""
         while not leave.wait(SAMPLE_S):
             for node in self._world.nodes:
-                with contextlib.suppress(OSError):  # killed in this moment
+                with contextlib.suppress(OSError):  # the node was just killed
                     self._look(node)
 
     def _look(self, node: Node) -> None:
@@ -80,7 +80,7 @@ class Watch:
             self.samples.append(Sample(now, node.memory(), descriptors(node)))
 
     def judge(self, fail: Fail) -> dict[str, float]:
-        """Compare the first and the last third of the samples; what they came to."""
+        """Compare the first third of the samples with the last, and return the figures."""
         third = len(self.samples) // 3
         if len(self.samples) < MIN_SAMPLES:
             return {"samples": len(self.samples)}
@@ -99,26 +99,26 @@ class Watch:
 
 
 def descriptors(node: Node) -> int:
-    """Open ones of the process."""
+    """Return the number of the node's open file descriptors."""
     return len(list(Path(f"/proc/{node.process.pid}/fd").iterdir())) if node.process else 0
 
 
 def greenlets(node: Node) -> int:
-    """How many the node has, by what it logs on SIGUSR1. Those that serve a connection count as its descriptor does."""
+    """Count the greenlets that the node logs on SIGUSR1, except those of connections, which `descriptors` covers."""
     before = len(node.log())
     node.signal(signal.SIGUSR1)
 
     def text() -> str:
         return node.log()[before:]
 
-    # The dump is one message of many lines, so it is there as a whole soon after its first line.
+    # The dump is a single multi-line message, so it is complete soon after its first line appears.
     wait_until(lambda: "Greenlet" in text(), 30, f"{node.name} logs its greenlets")
     time.sleep(0.5)
     return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"lending/lend-)', text()))
 
 
 class Judge:
-    """Compares what should be with the disks."""
+    """Compares the expected state with the contents of the disks."""
 
     def __init__(
         self, world: World, keys: Callable[[], Iterable[Key]], fail: Fail, is_broken: Callable[[], bool]
@@ -132,19 +132,19 @@ class Judge:
         self.longest_heal_s = 0.0
 
     def census(self, node: Node) -> Disk:
-        """What is on a node's disk now."""
+        """Return the current contents of a node's disk."""
         with self._guard:
             return self._truth.disk(node.data_dir, node.name)
 
     def disks(self) -> list[Disk]:
-        """What is on all of them."""
+        """Return the current contents of all disks."""
         return [self.census(node) for node in self._world.nodes]
 
     def _kept(self) -> list[Key]:
         return [key for key in list(self._keys()) if key.state == "kept"]
 
     def _objects(self, node: Node) -> dict[str, CID]:
-        """The content of all objects and versions, by a name for people. Raises P2pfsError."""
+        """Return the CIDs of all objects and versions, by a readable name. Raises P2pfsError."""
         found: dict[str, CID] = {}
         with LedgerClient(str(node.control)) as client:
             for kind, bucket in itertools.product(("object", "version"), BUCKETS):
@@ -155,21 +155,21 @@ class Judge:
         return found
 
     def _roots(self, node: Node) -> dict[str, CID]:
-        """Of all that has to stay. Raises P2pfsError."""
+        """Return the CIDs of everything that must be retained. Raises P2pfsError."""
         return {key.name: CID.parse(key.cid) for key in self._kept()} | self._objects(node)
 
     # --- healing of damage ----------------------------------------------------------------------------
 
     def wait_healed(self, node: Node, damaged: list[Path]) -> None:
-        """Until what was done to one node's disk is undone, so that another one may be hurt."""
+        """Wait until the damage to one node's disk is repaired, so that another disk may be damaged."""
         begin, asked_s, left = time.monotonic(), 0.0, "its catalog"
         while time.monotonic() < begin + HEAL_S and not self._is_broken():
             if time.monotonic() > asked_s + 10:
-                # An operator would; else it would take up to scrub_period.
+                # Scrub as an operator would; otherwise detection could take up to scrub_period.
                 node.cli("--timeout=30s", "scrub", "--wait", check=False, timeout=60)
                 asked_s = time.monotonic()
             try:
-                # This reads the ledger there, so the node has a current copy again.
+                # This reads the node's ledger, which proves that its replica is current again.
                 blocks = self._still_hurt(damaged, self._roots(node).values())
             except errors.P2pfsError as error:
                 left = f"its ledger ({error})"
@@ -183,7 +183,8 @@ class Judge:
             self._fail("damage heals by itself", f"{node.name}: {left} not within {HEAL_S:g} s")
 
     def _still_hurt(self, damaged: list[Path], roots: Iterable[CID]) -> set[Multihash]:
-        """Damaged blocks that are still on the disk as they are, or wanted and without two good copies."""
+        """Return the damaged blocks that are still corrupt on disk, or are live and have fewer than two good replicas.
+        """
         disks = self.disks()
         names = {path.name for path in damaged}
         bad = {path.name for disk in disks for path in disk.bad}
@@ -199,13 +200,13 @@ class Judge:
                 known = {str(pin.cid) for pin in client.pins()}
         except errors.P2pfsError:
             return False
-        # One that was removed meanwhile is none of its business any more.
+        # A key that was removed in the meantime need not be known.
         return all(key.cid in known or key.state != "kept" for key in kept)
 
     # --- the end ---------------------------------------------------------------------------------------
 
     def wait_healthy(self) -> float:
-        """Until every node says healthy, and the disks agree; the seconds that it took."""
+        """Wait until every node reports that it is healthy, and return the seconds taken."""
         begin = time.monotonic()
         try:
             wait_until(self._all_healthy, END_S, "every node says healthy")
@@ -218,7 +219,7 @@ class Judge:
         return all(node.cli("--timeout=20s", "status", check=False).returncode == 0 for node in self._world.nodes)
 
     def check_disks(self) -> dict[str, int]:
-        """All copies of all that is kept, and nothing that looks like a block and is none."""
+        """Check that all retained content is fully replicated, and that no disk has a corrupt or foreign block file."""
         disks = self.disks()
         size = len(disks)
         for disk in disks:
@@ -239,7 +240,7 @@ class Judge:
                 "quarantined": sum(disk.quarantined for disk in disks)}
 
     def wait_collected(self) -> float:
-        """Until no disk has a block that no pin or object wants; the seconds that it took."""
+        """Wait until no disk has an unreferenced block, and return the seconds taken."""
         begin = time.monotonic()
         try:
             wait_until(lambda: not self._unwanted(), COLLECT_S, "all is collected that nothing wants")
@@ -255,7 +256,7 @@ class Judge:
         return [f"{disk.name} {path.name}" for disk in disks for mh, path in disk.blocks.items() if mh not in wanted]
 
     def check_catalogs(self) -> None:
-        """After all nodes stopped: the same records everywhere, and in them what is expected."""
+        """With all nodes stopped, check that their catalogs are equal and have the expected records."""
         books = {}
         for node in self._world.nodes:
             try:
@@ -274,7 +275,7 @@ class Judge:
                            f"{'' if key.cid in live else 'not '}pinned")
 
     def check_ledgers(self) -> None:
-        """After all nodes stopped: the same digest everywhere, and the same rows."""
+        """With all nodes stopped, check that their ledgers have the same digest and the same rows."""
         ledgers = {}
         for node in self._world.nodes:
             try:
@@ -287,7 +288,7 @@ class Judge:
                            f"rows that differ: {list(rows ^ its_rows)[:10]}")
 
     def check_stop(self) -> None:
-        """Every node stops cleanly, and leaves nothing behind."""
+        """Check that every node stops cleanly and leaves no temporary files."""
         for node in self._world.nodes:
             code = node.stop(30)
             left = self.census(node).leftovers
@@ -296,7 +297,7 @@ class Judge:
 
 
 def read_ledger(data_dir: Path) -> tuple[str, set[tuple[object, ...]]]:
-    """The digest and the rows of a stopped node, from a copy of its files. Raises sqlite3.Error."""
+    """Return the digest and rows of a stopped node's ledger, read from a copy of its files. Raises sqlite3.Error."""
     with tempfile.TemporaryDirectory(prefix="p2pfs-chaos-") as folder:
         for path in data_dir.glob("ledger.sqlite*"):
             shutil.copy(path, folder)
@@ -318,9 +319,9 @@ def _multihash(name: str) -> Multihash:
 
 
 def check_logs(world: World, fail: Fail) -> None:
-    """No node logged a bug of ours."""
+    """Check that no node logged a traceback."""
     for node in world.nodes:
-        # The line before it, and all that is indented like it.
+        # Match the preceding line and all indented lines that follow.
         found = re.search(r".*\n +Traceback \(most recent call last\):.*(?:\n .*)*", node.log())
         if found:
             fail("no node trips over its own code", f"{node.name}: {found[0]}")

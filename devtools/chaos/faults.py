@@ -1,9 +1,10 @@
-"""What is done to the nodes, and the plan of it, which the seed alone fixes.
+"""The faults that are injected into nodes, and their schedule, which the seed determines.
 
-Two lanes run beside each other. `trouble` takes nodes away for a while (killed, paused, cut off, slow, full, with a
-wrong clock, without its disk) and gives them back. `damage` destroys data on one node; before it touches another one,
-the cluster has to have healed, for no more than `write_quorum - 1` disks may be hurt at once. Damage that
-together with trouble could lose acknowledged changes of buckets waits for all voters, and trouble waits for it.
+Two tracks run concurrently. The "trouble" track has transient faults: a node is killed, paused, partitioned, slowed,
+filled up, given a wrong clock or deprived of its disk, and then recovers. The "damage" track destroys data on one node,
+and waits for the cluster to heal before it continues, because at most `write_quorum - 1` disks may be damaged at once.
+Damage that could lose acknowledged bucket changes when combined with a transient fault waits for all voters, and
+excludes transient faults while it runs.
 """
 
 from __future__ import annotations
@@ -31,37 +32,37 @@ TROUBLE = ("kill", "pause", "split", "oneway", "slow", "full", "clock", "jump", 
 DAMAGE = ("flip", "truncate", "vanish", "catalog", "wipe", "page", "restore", "rollback", "fork")
 ALL = (*TROUBLE, *DAMAGE)
 OWNING = ("kill", "pause", "full", "clock", "jump", "readonly", "unmount", "catalog", "wipe", "page", "restore")
-"""Faults that no other one may be mixed with on the same node."""
+"""Faults that must not overlap with each other on the same node."""
 NOTICED_S = 60.0
-"""By then all members know of a disk that fails."""
+"""Time limit for members to learn of a failed disk."""
 MAX_DAMAGED = 12
-"""Blocks that one fault damages."""
+"""Maximum number of blocks that one fault damages."""
 JUMP_S = 40 * DAY_S
 PAGE_BYTES = 4096
 BALLAST_BYTES = 64 << 20
-"""A disk is shrunk to so much free space before it is filled: gigabytes would take longer than the fault."""
+"""A disk is shrunk to this much free space before it is filled, since writing gigabytes would outlast the fault."""
 
 
 class Step(NamedTuple):
-    """One fault of the plan."""
+    """One scheduled fault."""
 
     kind: str
     nodes: tuple[int, ...]
-    """Numbers of the nodes that it hurts, 0 for the first."""
+    """Indexes of the affected nodes."""
     hold_s: float
     gap_s: float
-    """Before the next one of the lane."""
+    """Pause before the next fault of the track."""
     dice: float
-    """0 to 1: whatever else has to be chosen."""
+    """A random number from 0 to 1, for any other choice that the fault needs."""
 
     @property
     def is_damage(self) -> bool:
-        """It destroys data; else it is trouble, which ends."""
+        """Whether the fault destroys data. Other faults are transient."""
         return self.kind in DAMAGE
 
     @property
     def is_exclusive(self) -> bool:
-        """It needs all voters, and no trouble meanwhile."""
+        """Whether the fault needs all voters, and no concurrent transient fault."""
         return self.kind in ("rollback", "fork") or (self.kind == "restore" and len(self.nodes) > 1)
 
     def __str__(self) -> str:
@@ -69,16 +70,16 @@ class Step(NamedTuple):
 
 
 def plan(seed: int, lane: Sequence[str], size: int) -> Iterator[Step]:
-    """The endless plan of one lane, for so many nodes. The same for the same arguments."""
+    """Yield the endless schedule of one track for `size` nodes. It depends only on the arguments."""
     dice = random.Random(f"{seed}/{'/'.join(lane)}/{size}")
     minority = max(1, (wanted_voters(size) - 1) // 2)
     max_nodes = {"kill": size, "pause": 2, "split": max(1, size // 2), "slow": size, "restore": minority}
     kinds: list[str] = []
     while lane:
-        kinds = kinds or dice.sample(lane, len(lane))  # in rounds, so that a short run has many of them
+        kinds = kinds or dice.sample(lane, len(lane))  # in rounds, so that a short run covers many kinds
         kind = kinds.pop()
         most = max_nodes.get(kind, 1)
-        # Mostly one: several at once are rarer in life, too.
+        # Usually one node, since simultaneous failures are rarer in practice too.
         count = dice.choice((1, 1, 1, min(2, most), most))
         nodes = tuple(sorted(dice.sample(range(size), count)))
         yield Step(kind, nodes, dice.uniform(1, 4) if dice.random() < 0.6 else dice.uniform(4, 12),
@@ -86,13 +87,13 @@ def plan(seed: int, lane: Sequence[str], size: int) -> Iterator[Step]:
 
 
 def lanes(seed: int, kinds: Sequence[str], size: int) -> dict[str, Iterator[Step]]:
-    """Both lanes, with the wanted kinds of faults only."""
+    """Return the schedules of both tracks, restricted to the given kinds of faults."""
     return {"trouble": plan(seed, [kind for kind in TROUBLE if kind in kinds], size),
             "damage": plan(seed, [kind for kind in DAMAGE if kind in kinds], size)}
 
 
 class Faults:
-    """Does what a Step says, and undoes it. `leave` is set when the run is over."""
+    """Injects faults and reverts the transient ones. `leave` is set when the run is over."""
 
     def __init__(self, world: World, leave: threading.Event, census: Callable[[Node], Disk]) -> None:
         self._world = world
@@ -108,10 +109,10 @@ class Faults:
         self._trouble = threading.Lock()
         self.forks = Forks(world)
         self.damaged: list[Path] = []
-        """Block files that were damaged since this was emptied last."""
+        """Block files damaged since the caller last cleared this list."""
 
     def possible(self, kinds: Sequence[str]) -> list[str]:
-        """Those of the kinds that can be played here; what cannot is remarked."""
+        """Return the kinds of faults that this machine supports, and add a remark for each of the others."""
         world = self._world
         lacking = {}
         if not world.has_netns:
@@ -128,7 +129,7 @@ class Faults:
         return [kind for kind in kinds if kind not in lacking]
 
     def play(self, step: Step) -> bool:
-        """One fault, from its begin to its end; trouble is over on return, damage is done. False: the run is over."""
+        """Run one fault to its end: a transient fault is reverted, damage remains. Returns False if the run is over."""
         nodes = [self._world.nodes[number] for number in step.nodes]
         with self._trouble if step.is_exclusive or not step.is_damage else contextlib.nullcontext():
             if self._leave.is_set():
@@ -145,7 +146,7 @@ class Faults:
     def _hold(self, step: Step) -> None:
         self._leave.wait(step.hold_s)
 
-    # --- trouble -------------------------------------------------------------------------------------
+    # --- transient faults ----------------------------------------------------------------------------
 
     def _kill(self, nodes: list[Node], step: Step) -> None:
         for node in nodes:
@@ -170,7 +171,7 @@ class Faults:
             self._hold(step)
 
     def _one_way(self, nodes: list[Node], step: Step) -> None:
-        """What these nodes send is lost, for all others or for one; what is sent to them arrives."""
+        """Drop what these nodes send, to all other nodes or to one. They still receive."""
         others = [node for node in self._world.nodes if node not in nodes]
         with contextlib.ExitStack() as stack:
             for node in nodes:
@@ -185,7 +186,7 @@ class Faults:
             self._hold(step)
 
     def _full(self, nodes: list[Node], step: Step) -> None:
-        """The disk itself is full, or, half of the time and without disks of their own, max_size is reached."""
+        """Fill the disk, or set max_size so that it is exceeded: half of the time, and always without private disks."""
         for node in nodes:
             if self._world.has_disks and step.dice < 0.5:
                 self._world.resize_disk(node, shutil.disk_usage(node.data_dir).used + BALLAST_BYTES)
@@ -202,11 +203,13 @@ class Faults:
             node.signal(signal.SIGHUP)
 
     def _clock(self, nodes: list[Node], step: Step) -> None:
-        """Up to two hours forward or back."""
+        """Shift the clock by up to two hours in either direction."""
         self._shift(nodes[0], (2 * step.dice - 1) * 7200, step)
 
     def _jump(self, nodes: list[Node], step: Step) -> None:
-        """Beyond retention and lifecycle rule, or as far back. A voter is made the leader, which applies the rule."""
+        """Jump past all retention and lifecycle periods, or as far back. A voter first becomes the leader, which
+        applies the lifecycle rules.
+        """
         nodes[0].cli("--timeout=20s", "ledger", "transfer-leader", nodes[0].name, check=False)
         self._shift(nodes[0], JUMP_S if step.dice < 0.6 else -JUMP_S, step._replace(hold_s=step.hold_s + 4))
 
@@ -219,7 +222,8 @@ class Faults:
         clock.shift(0)
 
     def _disk(self, nodes: list[Node], step: Step) -> None:
-        """The file system becomes read-only, or is unmounted under the running node, until the others say so."""
+        """Make the file system read-only or unmount it under the running node, until another node reports the failure.
+        """
         with contextlib.ExitStack() as stack:
             for node in nodes:
                 stack.enter_context(self._world.failing_disk(node, step.kind == "unmount"))
@@ -235,7 +239,7 @@ class Faults:
         for node in nodes:
             paths = sorted(self._census(node).blocks.values())
             for path in dice.sample(paths, min(len(paths), dice.randint(1, MAX_DAMAGED))):
-                with contextlib.suppress(FileNotFoundError):  # collected meanwhile
+                with contextlib.suppress(FileNotFoundError):  # garbage-collected in the meantime
                     damage(path, step.kind, dice)
                     self.damaged.append(path)
 
@@ -253,7 +257,7 @@ class Faults:
             node.start()
 
     def _wipe(self, nodes: list[Node], step: Step) -> None:
-        """The disk is lost; a new one gets the node's identity."""
+        """Delete the node's blocks and catalog, as if it got a new disk but kept its identity."""
         for node in nodes:
             node.kill()
             self.damaged += self._census(node).blocks.values()
@@ -263,21 +267,21 @@ class Faults:
             node.start()
 
     def _page(self, nodes: list[Node], step: Step) -> None:
-        """A page of the ledger becomes zeros or noise, under the running node or while it is down."""
+        """Overwrite a page of the ledger with zeros or noise, while the node is running or stopped."""
         (node,), dice = nodes, random.Random(step.dice)
         is_down, path = dice.random() < 0.5, node.data_dir / "ledger.sqlite"
         if is_down:
-            node.stop()  # cleanly: the write-ahead log would replace most pages
-        with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:  # it is being replaced
+            node.stop()  # stop cleanly, or the write-ahead log would replace most pages
+        with contextlib.suppress(FileNotFoundError), path.open("r+b") as file:  # the file may be being replaced
             file.seek(PAGE_BYTES * dice.randrange(max(1, path.stat().st_size // PAGE_BYTES)))
             file.write(dice.choice((bytes(PAGE_BYTES), dice.randbytes(PAGE_BYTES))))
         if is_down:
             node.start()
         self._hold(step)
-        node.cli("--timeout=60s", "scrub", "--wait", check=False)  # or it may stay unnoticed for a day
+        node.cli("--timeout=60s", "scrub", "--wait", check=False)  # or detection may take a day
 
     def _restore(self, nodes: list[Node], step: Step) -> None:
-        """Data directories are copied back: from a moment ago, or from the last such fault at that node."""
+        """Restore data directories from a copy made just before, or during the node's previous fault of this kind."""
         copies = {node: self._world.folder / "copies" / node.name for node in nodes}
         for node, copy in copies.items():
             if step.dice < 0.5 or not copy.exists():
@@ -292,7 +296,7 @@ class Faults:
             node.start()
 
     def _rollback(self, nodes: list[Node], step: Step) -> None:
-        """A voter forgets what it acknowledged, and cannot tell. The others have a leader, so nothing may be lost."""
+        """Roll back a voter's ledger without its knowledge. The others have a leader, so nothing may be lost."""
         (node,), copy = nodes, self._world.folder / "copies" / "ledger"
         restores.snapshot(node, copy, restores.LEDGER)
         self._hold(step)
@@ -308,21 +312,21 @@ class Faults:
 
 
 def diskless(witness: Node) -> set[str]:
-    """Names of the members whose disk fails, as one of them says."""
+    """Return the names of the members whose disks have failed, according to `witness`."""
     try:
         with Client(str(witness.control)) as client:
             return {peer.name for peer in client.peers() if peer.state == "no-disk"}
-    except errors.P2pfsError:  # damage has it restarted
+    except errors.P2pfsError:  # the damage track may be restarting it
         return set()
 
 
 def damage(path: Path, kind: str, dice: random.Random) -> None:
-    """Change a block's file behind its node's back. Raises FileNotFoundError."""
+    """Corrupt or delete a block file without the node's knowledge. Raises FileNotFoundError."""
     if kind == "vanish":
         path.unlink()
         return
     size = path.stat().st_size
-    # Not by another file of that name: the node may have this one open.
+    # Modify the file in place, because the node may have it open.
     path.chmod(0o600)
     with path.open("r+b") as file:
         if kind == "truncate":
@@ -337,7 +341,7 @@ def damage(path: Path, kind: str, dice: random.Random) -> None:
 
 
 def fill(ballast: Path) -> None:
-    """Leave no byte free on the disk of this file."""
+    """Write to `ballast` until its disk is full."""
     with ballast.open("wb", buffering=0) as file, contextlib.suppress(OSError):
         while True:
-            file.write(bytes(1 << 20))  # the last one takes what is left
+            file.write(bytes(1 << 20))  # the last write takes the remaining space

@@ -1,8 +1,8 @@
-"""Forks the ledger's history on purpose, and checks what is promised then.
+"""Deliberately forks the ledger's history, and checks the guarantees that still apply.
 
-A bare majority of the voters acknowledges some objects. One of them is rolled back unnoticed, and acknowledges other
-objects together with the voters that missed the first ones. Nothing is linearizable across that, so all other users of
-the ledger wait meanwhile; what they wrote before has to stay.
+A bare majority of the voters acknowledges some objects. One of these voters is rolled back without its knowledge, and
+acknowledges other objects together with the voters that missed the first ones. This breaks linearizability, so all
+other ledger clients are paused meanwhile. Their earlier writes must survive.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from devtools.harness.cluster import Node, wait_until
 from p2pfs import Client, errors
 
 OBJECTS = 3
-"""Of each history."""
+"""Objects written in each history."""
 
 
 class Forks:
-    """Needs all nodes running, and no other fault."""
+    """Injects forks. All nodes must be running, with no other fault active."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._numbers = itertools.count()
         self.written: list[Kept] = []
-        """By both histories of all forks."""
+        """The objects written in both histories of all forks."""
         self.conflicts = 0
 
     def play(self, victim: Node, voters: list[Node]) -> None:
@@ -75,7 +75,7 @@ class Forks:
             return {conflict.name.removeprefix("s3:/") for conflict in client.conflicts()}
 
     def _check_kept(self, written: list[Kept]) -> None:
-        """All nodes converge on one history, and report what only the other one had."""
+        """Check that all nodes converge on one history, and report the other history's objects as conflicts."""
         def missing(node: Node) -> list[str]:
             with contextlib.suppress(errors.P2pfsError):
                 listed = self._conflicts(node)
@@ -93,7 +93,7 @@ class Forks:
                              f"{node.name} has neither object nor conflict for {missing(node)}") from None
 
     def _resolve(self, written: list[Kept]) -> None:
-        """As an operator who looks only after garbage was collected."""
+        """Restore the conflicts, as an operator would who notices them only after garbage collection."""
         nodes = self._world.nodes
         listed = self._conflicts(nodes[0])
         self.conflicts += len(listed)

@@ -1,6 +1,6 @@
-"""Users of the ledger: they change and read a few rows at all nodes, and what they saw has to fit one order.
+"""Ledger clients that read and write a few rows through all nodes. Their history must be linearizable.
 
-`devtools/harness/linearizability.py` looks for it at the end. What failed may have happened, then or later.
+`devtools/harness/linearizability.py` checks it at the end. A failed operation may have taken effect, then or later.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ from p2pfs.gateway.common.node_client import NodeClient as Door
 
 USERS = 3
 KEYS = 40
-"""Many, so that the search for an order stays short."""
+"""Many keys keep the linearizability search short."""
 PAUSE_S = 0.3
 
 
 class Clerks:
-    """The users, and the history that they make."""
+    """The client threads and their recorded history."""
 
     def __init__(self, world: World, seed: int, fail: Fail) -> None:
         self._world = world
@@ -36,7 +36,7 @@ class Clerks:
         self.outcomes: Counter[tuple[str, str]] = Counter()
 
     def threads(self, leave: threading.Event) -> list[threading.Thread]:
-        """To be started; they end when `leave` is set."""
+        """Return the unstarted client threads, which end when `leave` is set."""
         return [threading.Thread(target=self._run, args=(number, leave)) for number in range(USERS)]
 
     def _run(self, number: int, leave: threading.Event) -> None:
@@ -74,12 +74,12 @@ class Clerks:
         operation.result = isinstance(door.change(change), int)
 
     def judge(self) -> None:
-        """Does what everybody saw fit one order?"""
+        """Check that the history is linearizable."""
         check_linearizable(self.history, "the ledger has one order", self._world.folder / "history.json", self._fail)
 
 
 def check_linearizable(history: list[Operation], promise: str, evidence: Path, fail: Fail) -> None:
-    """The operations of keys that fit no order are written to `evidence`."""
+    """Check each key's operations, and write those of the non-linearizable keys to `evidence`."""
     keys: dict[str, list[Operation]] = {}
     for operation in history:
         keys.setdefault(operation.key, []).append(operation)

@@ -1,7 +1,7 @@
-"""S3 clients at all nodes, and what they may expect.
+"""The S3 workload of a chaos run, and its invariants.
 
-In PLAIN they overwrite, swap, read and delete a few keys, and what they saw has to be linearizable. In LOCKED and
-EXPIRING each version is written once, and has to stay: it is retained, or due, in 30 days only.
+In PLAIN, clients overwrite, swap, read and delete a few keys, and their history must be linearizable. In LOCKED and
+EXPIRING each version is written once and must survive, because its retention ends, or it expires, only in 30 days.
 """
 
 from __future__ import annotations
@@ -27,10 +27,12 @@ PLAIN, LOCKED, EXPIRING = BUCKETS = ("plain", "locked", "expiring")
 USERS = 3
 PAUSE_S = 0.4
 KEYS, NEW_KEY_S = 6, 5.0
-"""Keys of PLAIN in use at a time, and how often a new one replaces the oldest: the search for an order stays short."""
+"""Keys in use at a time in PLAIN, and how often a new one replaces the oldest. This keeps the linearizability search
+short.
+"""
 LOCKED_KEYS = 10
 RETRY_CODES = {"ServiceUnavailable", "SlowDown", "RequestTimeTooSkewed", "InsufficientStorage"}
-"""What any request may be answered with. The clock may jump between signing and checking."""
+"""Errors that any request may get. The clock may jump between signing and verification."""
 LIFECYCLE = (
     b"<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter><Prefix></Prefix></Filter>"
     b"<Expiration><Days>30</Days></Expiration></Rule></LifecycleConfiguration>"
@@ -42,7 +44,7 @@ DEFAULT_LOCK = (
 
 
 def body_of(value: str) -> bytes:
-    """Begins with a line that has the value, so that any body can be verified. One in eight has several blocks."""
+    """Return a body whose first line is `value`, so that it can be verified. One in eight has several blocks."""
     dice = random.Random(value)
     pieces = [piece(dice.randrange(6)) for _ in range(dice.choice((1, 2)) if dice.random() < 1 / 8 else 0)]
     return b"".join([f"{value}\n".encode(), *pieces, dice.randbytes(dice.randrange(dice.choice((100, 100_000))))])
@@ -54,16 +56,16 @@ def value_of(body: bytes) -> str:
 
 
 class Kept(NamedTuple):
-    """An acknowledged write that nothing may remove."""
+    """An acknowledged write that must never be removed."""
 
     path: str
     value: str
     query: dict[str, str]
-    """Names the version."""
+    """Selects the version."""
 
 
 class Objects:
-    """The clients, and the history that they make."""
+    """The S3 client threads and their recorded history."""
 
     def __init__(self, world: World, seed: int, fail: Fail) -> None:
         self._world = world
@@ -77,7 +79,7 @@ class Objects:
         self.outcomes: Counter[tuple[str, str]] = Counter()
 
     def create_buckets(self) -> None:
-        """Before the first fault. Also starts the gateways, for which a node's first request waits."""
+        """Create the buckets before the first fault, and start the gateways, which a node's first request waits for."""
         world, first = self._world, self._world.nodes[0]
         make_key(first.control)
         answers = [
@@ -91,11 +93,11 @@ class Objects:
             raise RuntimeError(f"cannot create the buckets: {[answer.outcome for answer in answers]}")
         with ThreadPoolExecutor(len(world.nodes)) as threads:
             list(threads.map(lambda node: world.s3(node, "GET", "/"), world.nodes))
-        for path in (f"/{LOCKED}/first", f"/{EXPIRING}/first"):  # for a clock that jumps at once
+        for path in (f"/{LOCKED}/first", f"/{EXPIRING}/first"):  # in case a clock jumps right away
             self._keep(first, path, self._new_value())
 
     def threads(self, leave: threading.Event) -> list[threading.Thread]:
-        """To be started; they end when `leave` is set."""
+        """Return the unstarted client threads, which end when `leave` is set."""
         return [threading.Thread(target=self._run, args=(number, leave)) for number in range(USERS)]
 
     def _run(self, number: int, leave: threading.Event) -> None:
@@ -112,7 +114,7 @@ class Objects:
             self._fail("the harness works", f"{error!r} in an S3 client")
 
     def _node(self, dice: random.Random) -> Node:
-        """Any, and often one that a fault touches: a wrong answer is most likely there."""
+        """Pick a random node, favoring faulty ones, where a wrong response is most likely."""
         healthy = self._world.healthy()
         hurt = [node for node in self._world.nodes if node not in healthy]
         return dice.choice(hurt if hurt and dice.random() < 0.15 else self._world.nodes)
@@ -123,7 +125,9 @@ class Objects:
 
     def _send(self, what: str, node: Node, method: str, path: str, expected: set[int], body: bytes = b"",
               query: dict[str, str] | None = None, headers: dict[str, str] | None = None) -> Answer | None:
-        """None: it failed, and may have had its effect. A status that is not `expected` breaks a promise."""
+        """Send a request. Returns None if it failed and may have taken effect. A status not in `expected` fails the
+        run.
+        """
         try:
             answer = self._world.s3(node, method, path, body, query or {}, headers or {})
         except (OSError, http.client.HTTPException) as error:
@@ -168,7 +172,7 @@ class Objects:
         self._record(operation, self._send("delete", node, "DELETE", operation.key, {204}))
 
     def _swap(self, node: Node, dice: random.Random) -> None:
-        """Read at one node, and write at another one if the key is still so. Now and then: if it does not exist."""
+        """Read at one node, then write at another if the key is unchanged or, sometimes, if it does not exist."""
         path = self._path(dice)
         if (seen := self._read(node, path)) is None:
             return
@@ -178,7 +182,7 @@ class Objects:
             operation.expected, condition = value_of(seen.body), {"if-match": seen.headers["etag"]}
         answer = self._send(
             "put if", self._node(dice), "PUT", path, {200, 404, 409, 412}, body_of(operation.value), headers=condition)
-        if answer is None or answer.status != 409:  # which has no effect, and says nothing of the key
+        if answer is None or answer.status != 409:  # 409 has no effect and reveals nothing about the key
             self._record(operation, answer)
 
     def _record(self, operation: Operation, answer: Answer | None) -> None:
@@ -186,7 +190,7 @@ class Objects:
             operation.returned, operation.result = time.monotonic(), answer.status < 300
         self.history.append(operation)
 
-    # --- versions that stay ----------------------------------------------------------------------------
+    # --- retained versions -----------------------------------------------------------------------------
 
     def _put_kept(self, node: Node, dice: random.Random) -> None:
         value = self._new_value()
@@ -209,7 +213,7 @@ class Objects:
         return answer
 
     def _delete_locked(self, node: Node, dice: random.Random) -> None:
-        """At a node whose clock is wrong, if there is one."""
+        """Try to delete a locked version, preferably at a node whose clock is wrong."""
         node = next((it for it in self._world.nodes if self._world.ahead_s(it)), node)
         if locked := [kept for kept in self.kept if kept.query]:
             kept = dice.choice(locked)
@@ -221,7 +225,7 @@ class Objects:
     # --- the end ---------------------------------------------------------------------------------------
 
     def judge(self) -> None:
-        """Read everything at every node. These reads end the history, so a write that was lost fits no order."""
+        """Read everything at every node. These reads end the history, so a lost write makes it non-linearizable."""
         paths = sorted({operation.key for operation in self.history})
 
         def read_all(node: Node) -> None:

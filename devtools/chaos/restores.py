@@ -1,4 +1,4 @@
-"""Puts older copies of a node's files back, in a way that the node can notice and in one that it cannot."""
+"""Restores older copies of a node's files, either detectably or undetectably for the node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from devtools.harness.cluster import Node, wait_until
 
 LEDGER = ("ledger*",)
 CONTENT = ("blocks", "recent", "catalog*", "usage*")
-"""What only `write_quorum` nodes may have, so that no two may lose it at once."""
+"""Data that may be on only `write_quorum` nodes, so two nodes must not lose it at once."""
 
 
 @contextlib.contextmanager
@@ -32,12 +32,12 @@ def _matching(folder: Path, patterns: tuple[str, ...]) -> set[Path]:
 def _copy(path: Path, folder: Path) -> None:
     if path.is_dir():
         shutil.copytree(path, folder / path.name)
-    elif path.is_file():  # not the control socket
+    elif path.is_file():  # skips the control socket
         shutil.copy2(path, folder)
 
 
 def snapshot(node: Node, target: Path, patterns: tuple[str, ...] = ("*",)) -> None:
-    """Copy files of a running node as of one moment, as a snapshot of its disk does. Replaces `target`."""
+    """Copy a running node's files as of one instant, like a disk snapshot. Replaces `target`."""
     shutil.rmtree(target, ignore_errors=True)
     target.mkdir(parents=True)
     with _frozen(node):
@@ -46,7 +46,7 @@ def snapshot(node: Node, target: Path, patterns: tuple[str, ...] = ("*",)) -> No
 
 
 def restore(node: Node, source: Path, but: tuple[str, ...] = ()) -> None:
-    """Empty the data directory of a stopped node, and copy a snapshot into it; what matches `but` stays as it is."""
+    """Replace a stopped node's data directory with a snapshot, except for the paths that match `but`."""
     for path in set(node.data_dir.iterdir()) - _matching(node.data_dir, but):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     for path in set(source.iterdir()) - _matching(source, but):
@@ -54,7 +54,7 @@ def restore(node: Node, source: Path, but: tuple[str, ...] = ()) -> None:
 
 
 def roll_back_ledger(node: Node, source: Path) -> None:
-    """Overwrite the ledger of a stopped node in place. Inodes stay, as when a virtual machine is reverted."""
+    """Overwrite a stopped node's ledger in place. The inodes stay the same, as when a virtual machine is reverted."""
     for path in _matching(node.data_dir, LEDGER):
         if not (source / path.name).exists():
             path.unlink()

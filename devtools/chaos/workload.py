@@ -1,8 +1,8 @@
-"""What users do meanwhile, and what they may expect: several threads that store, read, remove, restore and collect.
+"""The pin workload of a chaos run and its invariants: threads that store, read, remove, restore and collect garbage.
 
-Each thread keeps a book of what it stored. A key is `kept` from the moment a store of it was acknowledged until a
-`rm` of it begins; then it has to be readable and equal at any time, within PATIENCE_S. Where nobody can know (a `rm`
-whose answer was lost, one that ran while nodes were cut off), the key is struck from the book: nothing is expected.
+Each thread tracks what it stored. A key is "kept" from the acknowledgment of its store until a `rm` of it begins.
+During that time it must be readable and intact within `PATIENCE_S`. If the outcome is uncertain, because a `rm` lost
+its response or ran during a fault, the key becomes "unknown" and nothing is expected of it.
 """
 
 from __future__ import annotations
@@ -29,34 +29,34 @@ MIB = 1024 * 1024
 COMMAND_S = 30.0
 """Deadline of each command."""
 LATE_S = 15.0
-"""A command may end so much after its deadline, on a machine that is busy."""
+"""How far a command may overrun its deadline on a busy machine."""
 PATIENCE_S = 90.0
-"""What is kept can be read within this time, whatever happens meanwhile."""
+"""Time limit for reading a kept key, whatever faults are active."""
 MAX_KEPT = 60
-"""Keys of one thread."""
+"""Maximum number of kept keys per thread."""
 CODES = {0, 1, 3, 4, 5, 6, 7, 8, 9}
-"""Exit codes that a command may have here: those of the table but 2 and 130, which nobody earned."""
+"""The allowed exit codes: all documented ones except 2 and 130, which this workload cannot cause."""
 
 Fail = Callable[[str, str], None]
-"""(promise that was broken, evidence)"""
+"""Called with the violated invariant and the evidence."""
 
 
 class Content(NamedTuple):
-    """Bytes that can be made again: a file of shared pieces and a tail of its own, or a directory of such files."""
+    """Reproducible content: a file of shared pieces and a unique tail, or a directory of such files."""
 
     seed: str
     pieces: tuple[int, ...]
     tail: int
     files: int = 0
-    """Files of the directory; 0 for a single file."""
+    """Number of files in the directory; 0 for a single file."""
 
     def bytes(self) -> bytes:
-        """The file's."""
+        """Return the file's bytes."""
         shared = b"".join(piece(number) for number in self.pieces)
         return shared + random.Random(self.seed).randbytes(self.tail)
 
     def write(self, path: Path) -> None:
-        """Make it."""
+        """Create the file or directory at `path`."""
         if not self.files:
             path.write_bytes(self.bytes())
             return
@@ -70,12 +70,12 @@ class Content(NamedTuple):
 
 @functools.cache
 def piece(number: int) -> bytes:
-    """1 MiB that many files have in common, so that removing one of them must not hurt the others."""
+    """Return 1 MiB that many files share. Removing one of them must not damage the others."""
     return random.Random(f"piece {number}").randbytes(MIB)
 
 
 class Key:
-    """Something that was stored, and what is expected of it: `kept`, `removed`, or `unknown`."""
+    """Stored content and its expected state: "kept", "removed" or "unknown"."""
 
     def __init__(self, name: str, content: Content) -> None:
         self.name = name
@@ -86,7 +86,7 @@ class Key:
 
 
 class Worker:
-    """One thread of users."""
+    """One client thread."""
 
     def __init__(self, world: World, seed: int, number: int, fail: Fail) -> None:
         self._world = world
@@ -100,7 +100,7 @@ class Worker:
         self.keys: list[Key] = []
         self.outcomes: Counter[tuple[str, str]] = Counter()
         self.slowest_s = 0.0
-        """The longest that something kept could not be read."""
+        """The longest time for which a kept key was unreadable."""
         operations = {"store": 22, "get": 30, "cat": 14, "again": 8, "rm": 10, "look": 6, "restore": 6, "gc": 2}
         self._operations = {name: weight for name, weight in operations.items()
                             if name not in ("restore", "gc") or f"[options] {name} " in USAGE}
@@ -119,12 +119,12 @@ class Worker:
     # --- one command ---------------------------------------------------------------------------------
 
     def _node(self) -> Node:
-        """Mostly one that no fault touches; now and then any."""
+        """Pick a node: usually a healthy one, sometimes any."""
         healthy = self._world.healthy()
         return self._dice.choice(healthy if healthy and self._dice.random() < 0.9 else self._world.nodes)
 
     def _do(self, what: str, node: Node, command: Callable[[Client], object]) -> errors.P2pfsError | None:
-        """One command with a deadline; None when it was done. A late, or an impossible end, is a failure."""
+        """Run a command with a deadline and return its error, if any. A late or impossible outcome fails the run."""
         begin = time.monotonic()
         error: errors.P2pfsError | None = None
         try:
@@ -144,7 +144,7 @@ class Worker:
             self._fail("every command says why it failed", f"{what} at {node.name} ended with {code}: {evidence}")
 
     def _cli(self, what: str, node: Node, *args: str) -> int:
-        """The same by the command line; its exit code."""
+        """Like `_do`, through the command line. Returns the exit code."""
         begin = time.monotonic()
         try:
             done = node.cli(f"--timeout={COMMAND_S:g}s", *args, check=False, timeout=COMMAND_S + 2 * LATE_S)
@@ -155,7 +155,7 @@ class Worker:
         self._judge(what, node, time.monotonic() - begin, f"exit {code}", code, f"{args} {done.stderr[-2000:]}")
         return code
 
-    # --- what users do -------------------------------------------------------------------------------
+    # --- operations ----------------------------------------------------------------------------------
 
     def _pick(self, *states: str) -> Key | None:
         found = [key for key in self.keys if key.state in states]
@@ -179,7 +179,7 @@ class Worker:
             self.keys.append(key)
 
     def _again(self) -> None:
-        """The same content once more, perhaps in the moment in which it is collected."""
+        """Store the same content again, possibly just as it is being garbage-collected."""
         key = self._pick("kept", "removed", "removed")
         if key:
             self._store_key(key, "again")
@@ -214,7 +214,7 @@ class Worker:
         shutil.rmtree(target) if target.is_dir() else target.unlink()
 
     def check(self, key: Key) -> None:
-        """A kept key is readable and equal, through one node or another, within PATIENCE_S."""
+        """Check that a kept key can be read intact through some node within `PATIENCE_S`."""
         begin = time.monotonic()
         while True:
             node = self._node()
@@ -244,7 +244,7 @@ class Worker:
 
     def _match(self, key: Key, offset: int, parts: Iterator[bytes], client: Client,
                seen: Callable[[bytes], None] = lambda part: None) -> int:
-        """Each part is checked as it comes, for an error may follow; the bytes that came."""
+        """Verify each part on arrival, since an error may follow. Returns the number of bytes received."""
         expected, at = key.content.bytes(), offset
         for part in parts:
             if part != expected[at : at + len(part)]:
@@ -283,7 +283,7 @@ class Worker:
             self._settle(key, begin, "kept" if code == 0 else "removed" if code == 3 else "unknown")
 
     def _settle(self, key: Key, begin: float, state: str) -> None:
-        """What a removal or restoral came to is only known when nobody was away or cut off meanwhile."""
+        """Set the state after a removal or restore. It is certain only if no fault was active in the meantime."""
         key.state = state if self._world.quiet_since() < begin else "unknown"
 
     def _look(self) -> None:

@@ -1,7 +1,7 @@
-"""The nodes that chaos plays with: each in a network namespace and on a small disk of its own, where that may be.
+"""The cluster of a chaos run. Where possible, each node has its own network namespace and a small disk.
 
-Without root, or without `ip netns`, all nodes are on loopback and their disks are folders; faults that need more are
-left out then, with a remark. A node's S3 clients are on its machine: in its namespace, and with its clock.
+Without root or `ip netns`, all nodes use loopback and plain directories, and faults that need more are skipped with a
+remark. A node's S3 clients act as if on its machine: they use its namespace and its clock.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 
 DISK_BYTES = 3 << 30
-"""Limit of each node's own disk, where it has one: memory, as far as it is filled."""
+"""Size limit of a node's private disk, a tmpfs that uses memory only as it fills."""
 SETTLED_S = 4.0
-"""So long after a fault, what was missed meanwhile is known to all."""
+"""This long after a fault, all nodes have caught up on what they missed."""
 GC_GRACE_S = 20
 RECOVER_S = 120.0
-"""Without a further fault, the ledger works again within this time."""
+"""Time limit for the ledger to recover if no further fault occurs."""
 CLONE_NEWNET = 0x40000000
 
 
 class Broken(Exception):
-    """(promise, evidence)"""
+    """An invariant was violated. The arguments are the invariant and the evidence."""
 
 
 class _S3Client(S3Client):
@@ -58,13 +58,15 @@ def _enter_namespace(descriptor: int) -> None:
 
 
 class World(Started):
-    """N nodes with fast timings. `with World(...) as world` starts them and clears everything away afterwards."""
+    """Nodes with short timers. As a context manager, it starts them and cleans up afterward."""
 
     def __init__(self, folder: Path, size: int, *, use_netns: bool | None = None, shifts_clocks: bool = False) -> None:
-        """`use_netns`: None where it may be; True insists on it. `shifts_clocks`: where libfaketime is installed."""
+        """`use_netns` is None to use namespaces if available, or True to require them. `shifts_clocks` takes effect
+        only if libfaketime is installed.
+        """
         self.folder = folder
         self.remarks: list[str] = []
-        """What could not be played here, and why."""
+        """What could not be tested on this machine, and why."""
         self.cluster = Cluster(
             folder, size, cluster__replicas="3", cluster__write_quorum="2", repair__out_after="5s",
             repair__sync_interval="1s", repair__audit_interval="10s", repair__push_pull_interval="2s",
@@ -82,7 +84,7 @@ class World(Started):
         self.has_clocks = shifts_clocks and clocks.LIBRARY is not None
         self.clocks = {node.name: clocks.ShiftedClock(node) for node in self.nodes if self.has_clocks}
         self.were_ahead: set[str] = set()
-        """Names of nodes whose clock was ahead: what they stored or dropped then is collected later by as much."""
+        """Names of the nodes whose clock was ahead. What they stored or dropped then is collected that much later."""
         self._s3_ports = {node.name: free_port() for node in self.nodes}
         self._ledger_users: list[threading.Lock] = []
         for node in self.nodes:
@@ -111,7 +113,7 @@ class World(Started):
 
     def _prepare(self, node: Node) -> None:
         node.options["s3.listen"] = f"127.0.0.1:{self._s3_ports[node.name]}"
-        # In a file, so that a SIGHUP can change them.
+        # Use a configuration file, so that SIGHUP can change the options.
         node.config = self.folder / f"{node.name}.ini"
         self.set_max_size(node, 0)
         if self.has_netns:
@@ -124,29 +126,29 @@ class World(Started):
     # --- names ---------------------------------------------------------------------------------------
 
     def number(self, node: Node) -> int:
-        """0 for the first node, as in the network."""
+        """Return the node's index, which is also its index in the network."""
         return self.nodes.index(node)
 
     def ahead_s(self, node: Node) -> int:
-        """Of its clock."""
+        """Return how far the node's clock is ahead."""
         return self.clocks[node.name].ahead_s if self.has_clocks else 0
 
     def set_max_size(self, node: Node, size: int) -> None:
-        """Write it to the configuration; it counts from the next start or SIGHUP on."""
+        """Write max_size to the node's configuration. It takes effect at the next start or SIGHUP."""
         node.config.write_text(f"[storage]\nmax_size = {size}\n")
 
     # --- buckets -------------------------------------------------------------------------------------
 
     def s3(self, node: Node, method: str, path: str, body: bytes = b"", query: Mapping[str, str] = {},
            headers: Mapping[str, str] = {}) -> Answer:
-        """A signed request to this node. Raises OSError, HTTPException."""
+        """Send a signed S3 request to the node. Raises OSError, HTTPException."""
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() + self.ahead_s(node)))
         with self._in_namespace(node):
             return _S3Client([self._s3_ports[node.name]])(method, path, body, query, {**headers, "x-amz-date": now})
 
     @contextlib.contextmanager
     def _in_namespace(self, node: Node) -> Iterator[None]:
-        """Only the calling thread."""
+        """Move only the calling thread into the node's network namespace."""
         if not self.has_netns:
             yield
             return
@@ -159,13 +161,13 @@ class World(Started):
                 _enter_namespace(home.fileno())
 
     def is_current(self, node: Node) -> bool:
-        """It answers a read of the ledger, so its copy has every change that was acknowledged before."""
+        """Return whether the node serves a ledger read, which proves that it has every acknowledged change."""
         with contextlib.suppress(errors.P2pfsError), LedgerClient(str(node.control)) as client:
             return bool(client.rows(places=[RowKey("chaos", "", "")]))
         return False
 
     def await_voters(self) -> list[Node]:
-        """Until there are as many voters as there should be, and all nodes have caught up. Raises TimeoutError."""
+        """Wait until all nodes have caught up and the right number vote, and return the voters. Raises TimeoutError."""
         count = wanted_voters(len(self.nodes))
 
         def voters() -> list[Node] | None:
@@ -179,24 +181,24 @@ class World(Started):
         return found
 
     def new_ledger_user(self) -> threading.Lock:
-        """To be held during each of its operations."""
+        """Return a lock that a ledger client must hold during each operation."""
         lock = threading.Lock()
         self._ledger_users.append(lock)
         return lock
 
     @contextlib.contextmanager
     def without_ledger_users(self) -> Iterator[None]:
-        """They end their operations, and begin no new ones meanwhile."""
+        """Wait for the ledger clients to finish their current operations, and block new ones."""
         with contextlib.ExitStack() as stack:
             for lock in self._ledger_users:
                 stack.enter_context(lock)
             yield
 
-    # --- who is hurt ---------------------------------------------------------------------------------
+    # --- active faults -------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def hurting(self, nodes: list[Node]) -> Iterator[None]:
-        """These nodes cannot be relied on meanwhile."""
+        """Mark these nodes as faulty for the duration."""
         with self._guard:
             for node in nodes:
                 self._hurt[node.name] += 1
@@ -210,26 +212,26 @@ class World(Started):
 
     @contextlib.contextmanager
     def owning(self, nodes: list[Node]) -> Iterator[None]:
-        """Nobody else starts or stops these nodes meanwhile."""
+        """Lock these nodes, so that no other fault starts or stops them."""
         with contextlib.ExitStack() as stack:
             for node in sorted(nodes, key=lambda node: node.name):
                 stack.enter_context(self._locks[node.name])
             yield
 
     def healthy(self) -> list[Node]:
-        """Nodes that no fault touches just now."""
+        """Return the nodes with no active fault."""
         with self._guard:
             return [node for node in self.nodes if not self._hurt[node.name]]
 
     def quiet_since(self) -> float:
-        """When the last fault was over and had settled, by the monotonic clock; infinity while there is one."""
+        """Return the monotonic time at which the last fault had settled, or infinity while one is active."""
         with self._guard:
             return float("inf") if any(self._hurt.values()) else self._last_hurt + SETTLED_S
 
-    # --- begin and end -------------------------------------------------------------------------------
+    # --- start and stop ------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Namespaces, disks, nodes."""
+        """Create the namespaces and disks, and start the nodes."""
         if self.has_netns:
             self._network.start()
         for node in self.nodes if self.has_disks else []:
@@ -238,7 +240,7 @@ class World(Started):
         self.cluster.start()
 
     def run_only(self, nodes: list[Node]) -> None:
-        """Kill all others, and start those of these that are down."""
+        """Kill all other nodes, and start any of these that are down."""
         running = self.cluster.running()
         for node in set(running) - set(nodes):
             node.kill()
@@ -246,7 +248,7 @@ class World(Started):
             list(threads.map(Node.start, set(nodes) - set(running)))
 
     def close(self) -> None:
-        """End the nodes, unmount their disks, remove the namespaces; what is not there is no error."""
+        """Stop the nodes, unmount their disks and remove the namespaces, skipping any that do not exist."""
         self.cluster.close()
         for node in self.nodes:
             if self.has_disks and os.path.ismount(node.data_dir):
@@ -255,7 +257,7 @@ class World(Started):
             self._network.close()
 
     def save_evidence(self) -> None:
-        """Kill the nodes, and copy from disks that are about to go what tells what happened; logs stay anyway."""
+        """Kill the nodes and copy diagnostic files from the disks before they are unmounted. Logs are kept anyway."""
         self.cluster.close()
         for node in self.nodes if self.has_disks else []:
             target = self.folder / "evidence" / node.name
@@ -270,23 +272,23 @@ class World(Started):
     # --- disks ---------------------------------------------------------------------------------------
 
     def resize_disk(self, node: Node, size_bytes: int = DISK_BYTES) -> None:
-        """Raises RuntimeError if more is in use."""
+        """Resize the node's disk. Raises RuntimeError if more than that is in use."""
         run("mount", "-o", f"remount,size={size_bytes}", str(node.data_dir))
 
     @contextlib.contextmanager
     def failing_disk(self, node: Node, is_gone: bool) -> Iterator[None]:
-        """The node's disk is unmounted under it meanwhile, or read-only; what the node has open of it stays so."""
+        """Temporarily unmount the node's disk or make it read-only. Files that the node has open are unaffected."""
         disk, aside = str(node.data_dir), str(self.folder / "aside")
         os.makedirs(aside, exist_ok=True)
         assert node.process is not None
-        # `ip netns exec` gave it mounts of its own.
+        # `ip netns exec` gave the node its own mount namespace.
         inside = ["nsenter", "--mount", f"--target={node.process.pid}"]
         mount = [*inside, "mount"]
         if is_gone:
             run(*mount, "--move", disk, aside)
         else:
             run(*mount, "--bind", disk, aside)
-            run(*mount, "-o", "remount,bind,ro", aside)  # not in its place: a node that starts there may be writing
+            run(*mount, "-o", "remount,bind,ro", aside)  # not in place: a starting node may be writing there
             run(*mount, "--move", aside, disk)
         try:
             yield
@@ -296,12 +298,12 @@ class World(Started):
             else:
                 run(*inside, "umount", "--lazy", disk)
 
-    # --- cables --------------------------------------------------------------------------------------
+    # --- network -------------------------------------------------------------------------------------
 
     def cut(self, sender: Node, receiver: Node) -> contextlib.AbstractContextManager[None]:
-        """What the one sends to the other is lost meanwhile; the other direction stays."""
+        """Temporarily drop the packets from `sender` to `receiver`. The other direction is unaffected."""
         return self._network.cut(self.number(sender), self.number(receiver))
 
     def slow(self, node: Node, delay_s: float, loss: float) -> contextlib.AbstractContextManager[None]:
-        """Delay and lose some of what the node sends meanwhile; `loss` is a share, 0 to 1."""
+        """Temporarily delay the node's outgoing packets, and drop the fraction `loss` of them."""
         return self._network.slow(self.number(node), delay_s, loss)

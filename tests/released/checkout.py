@@ -1,4 +1,4 @@
-"""The source tree of a released commit, from the history of this repository."""
+"""Extracts the source tree of a released commit from this repository's history."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from devtools.harness.cluster import ROOT
 
 
 def is_in_history(commit: str) -> bool:
-    """False in a shallow clone, in a source archive, and without git."""
+    """Return whether git has the commit. False in a shallow clone, in a source archive, and without git."""
     try:
         found = subprocess.run(["git", "cat-file", "-e", f"{commit}^{{commit}}"], cwd=ROOT, capture_output=True,
                                check=False)
@@ -19,7 +19,8 @@ def is_in_history(commit: str) -> bool:
 
 
 def checkout(commit: str, tree: Path) -> Path:
-    """Unpack its programs into `tree`. They import the package beside them, and this environment's dependencies."""
+    """Unpack the commit into `tree`. Its programs import the package next to them and this environment's dependencies.
+    """
     tree.mkdir(parents=True)
     archive = subprocess.check_output(["git", "archive", commit, "bin", "conf", "p2pfs"], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", str(tree)], input=archive, check=True)

@@ -1,4 +1,4 @@
-"""Nodes and commands start warm, as those of tests/cluster."""
+"""Nodes and commands use warm starts, as in tests/cluster."""
 
 from devtools.harness import cluster as processes
 

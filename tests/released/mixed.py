@@ -1,4 +1,4 @@
-"""A cluster with buckets whose nodes run a release or this tree, asked only what all of them since e02f8ee answer."""
+"""A cluster with buckets whose nodes run a release or this tree. It uses only requests supported since e02f8ee."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ WAIT_S = 60.0
 
 
 def use(node: Node, tree: Path | None) -> None:
-    """From its next start on the node runs the release in `tree`; None: this tree."""
+    """Make the node run the release in `tree` from its next start, or this tree if `tree` is None."""
     node.program, node.config = (tree / "bin/p2pfs-node", tree / "conf/node.ini") if tree else (NODE, CONFIG)
 
 
 def s3(*nodes: Node) -> S3Client:
-    """An S3 client of these nodes."""
+    """Return an S3 client for these nodes."""
     return S3Client([int(node.options["s3.listen"].rpartition(":")[2]) for node in nodes])
 
 
 class Mixed(Cluster):
-    """Nodes that serve S3. At first all run the release in `tree`."""
+    """Nodes that serve S3. Initially all run the release in `tree`."""
 
     def __init__(self, folder: Path, size: int, tree: Path) -> None:
         super().__init__(folder, size, cluster__replicas="3", cluster__write_quorum="2")
@@ -39,13 +39,13 @@ class Mixed(Cluster):
         self._member = material(folder / "member", self[0].options["cluster.secret"])
 
     def bootstrap(self, first: Node) -> None:
-        """Have `first` begin the ledger, with an access key and the bucket `bucket`, and wait for three voters."""
+        """Let `first` bootstrap the ledger with an access key and the bucket "bucket", and wait for three voters."""
         make_key(first.control)
         assert s3(first)("PUT", "/bucket").status == 200
         self.wait_for_voters()
 
     def wait_for_voters(self) -> None:
-        """Until each running node knows of three."""
+        """Wait until every running node knows of three voters."""
         def knows_three(node: Node) -> bool:
             return len(self.voters(node)) == 3
 
@@ -53,11 +53,13 @@ class Mixed(Cluster):
             wait_until(functools.partial(knows_three, node), WAIT_S, f"{node.name} knows of three voters")
 
     def voters(self, node: Node) -> set[str]:
-        """Their node ids, as that node knows them. Only once there is a ledger: without one, FOUND gets a promise."""
+        """Return the voters' node ids according to `node`. Call it only once a ledger exists, or FOUND obtains a
+        promise.
+        """
         return {voter.partition("/")[0] for voter in json.loads(self._ask(node, "FOUND"))["voters"]}
 
     def leader(self) -> Node:
-        """Wait for one: only the leader answers NEWEST."""
+        """Wait for a leader and return it. Only the leader responds to NEWEST."""
         def find() -> Node | None:
             for node in self.running():
                 with contextlib.suppress(errors.Unreachable):

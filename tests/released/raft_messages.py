@@ -1,6 +1,6 @@
-"""The bodies of Raft requests and answers: what they mean to the `p2pfs` that is imported, and how it writes them.
+"""Parses and encodes the bodies of Raft requests and responses, using whichever `p2pfs` package is imported.
 
-`tap.py` imports this beside the package of a release, and `test_raft_messages.py` beside that of this tree.
+`tap.py` imports this module with a release's package, and `test_raft_messages.py` with that of this tree.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ VERBS = ("KEEP", "LEARN", "NEWEST", "ENTER", "FOUND")
 
 
 class Codec(NamedTuple):
-    """Of one kind of body."""
+    """The parser and encoder for one kind of body."""
 
     parse: Callable[[bytes], Any]
     format: Callable[[Any], bytes]
 
 
 def _format_news(fields: tuple[Any, ...]) -> bytes:
-    """e02f8ee has no class for them."""
+    """Encode a LEARN response from a plain tuple, since e02f8ee has no class for it."""
     return raft_cluster.format_news(raft_cluster.RaftEvent(*fields))
 
 
@@ -44,7 +44,7 @@ CODECS = {
 
 
 def meaning(value: Any) -> Any:
-    """What a parser returned, as JSON. A tuple with names is an object whose first key is the name of its class."""
+    """Convert a parser's result to JSON. A named tuple becomes an object whose first key is its class name."""
     if hasattr(value, "_asdict"):
         return {type(value).__name__: None, **{name: meaning(it) for name, it in value._asdict().items()}}
     if isinstance(value, list | tuple):
@@ -53,7 +53,7 @@ def meaning(value: Any) -> Any:
 
 
 def means_the_same(before: Any, now: Any) -> bool:
-    """Classes and fields may have other names by now, and more fields may follow the recorded ones."""
+    """Compare by position: classes and fields may have been renamed, and new fields may follow the recorded ones."""
     if isinstance(before, dict) and isinstance(now, dict):
         return len(before) <= len(now) and all(map(means_the_same, before.values(), now.values()))
     if isinstance(before, list) and isinstance(now, list):

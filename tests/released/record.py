@@ -1,11 +1,12 @@
-"""Makes what the test of this folder opens, with the programs of a release:
+"""Records the fixtures for the tests in this directory, using the programs of a release:
 
     .venv/bin/python -m tests.released.record COMMIT
 
-`COMMIT.tar.xz` is a node, with what was stored on it by each way there is; `COMMIT.json` says what it was, and how the
-node answered commands, users, HTTP and S3 clients, and members. Its keys and secrets protect nothing. Commit 2295955
-was asked for less: it had neither buckets nor versions, and kept no modes, times and logs of small blocks. Locks,
-policies and HTTP routes are recorded from e02f8ee on. What nodes say to each other about the ledger: `record_raft`.
+`COMMIT.tar.xz` is a node with content stored in every supported way. `COMMIT.json` describes that content, and has the
+node's responses to commands, clients, HTTP and S3 requests, and members. Its keys and secrets protect nothing. The
+recording of commit 2295955 is smaller: that version had no buckets, versions, preserved modes and times, or write-ahead
+log for small blocks. Locks, policies and HTTP routes are recorded from e02f8ee on. `record_raft` records the Raft
+messages between nodes.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from tests.sockets import material
 
 HERE = Path(__file__).parent
 YEARS = "3650d"
-"""What is there now is there for so long."""
+"""A lifetime long enough that nothing in the recording expires."""
 STORES = {
     "small": "", "empty": "", "big": "", "tree": "", "wide": "", "cut": "--chunker=fastcdc-256KiB",
     "blake": "--hash=blake3", "copies": "--replicas=1", "by-link": "--encrypt",
@@ -40,11 +41,11 @@ STORES = {
     "by-content": "--convergent --key-file=key", "lasting": f"--expires={YEARS}", "lost": "",
     "notes-1": "--name=notes", "notes-2": "--name=notes",
 }
-"""What is stored, and the options with which it is."""
+"""The paths to store, with their options."""
 PRESERVED = {"kept": "--preserve", "kept-by-link": "--preserve --encrypt"}
-"""The same, of what has modes and times of its own."""
+"""Like STORES, for trees with preserved modes and times."""
 MANY = 12
-"""Small files that are stored at once, so that they are in the log of small blocks."""
+"""Number of small files stored at once, so that they are in the write-ahead log."""
 OPTIONS = [
     "node.name=node", "node.data_dir=node", "cluster.replicas=1", "cluster.write_quorum=1", "storage.reserve_free=0",
     f"cluster.tombstone_life={YEARS}", "storage.gc_grace=365d",
@@ -55,12 +56,12 @@ HI = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
 
 
 def lines(name: str, size: int) -> bytes:
-    """Bytes that pack well, for they are in the repository."""
+    """Return compressible bytes, because the recording is committed to the repository."""
     return b"".join(b"%s, line %d\n" % (name.encode(), number) for number in range(size // 20))
 
 
 def request(line: str, body: str | None = None, records: str = "") -> str:
-    """As it goes over the wire."""
+    """Encode a request as it is sent on the wire."""
     return f"{line}\r\n" if body is None else f"{line} {len(body)}\r\n{body}{records}"
 
 
@@ -86,7 +87,7 @@ MEMBER = [
     request("PUTS", SMALL_BLOCK),
     request("DISCARD", f"{SMALL} 1"),
     request("PIN", json.dumps([PIN])),
-    request("DIGESTS"),  # of what this version has written; others compare it with theirs
+    request("DIGESTS"),  # covers a record written by this version; other nodes compare their digests with these
     request("PIN", "[]"),
     request("HEALTH"),
 ]
@@ -119,7 +120,7 @@ COMMANDS = [
     "--json grant --role=read -o alice alice", "--json invite --once", "get", "--json forget nobody",
     "--json cat nothing", "--json get small -o out", "--json id nothing",
 ]
-MEETING = [  # the last: from then on there are two members, one of which nobody reaches
+MEETING = [  # must come last: it adds a second member, which is unreachable
     request(f"HELLO p2pfs/1 {ME} 0123456789abcdef 0"),
     request("PING", NEWS),
     request("MEMBERS", NEWS),
@@ -140,7 +141,7 @@ LOCKS = [
     "GET /vault/held?legal-hold", "GET /vault/public/größe?acl", "DELETE /vault",
 ]
 OF_OTHERS = ["GET /photos/a", "PUT /photos/a", "GET /vault/compliance", "GET /vault/public/größe"]
-"""Asked with a key that may read one bucket, and with none."""
+"""Requests sent with a key that may read one bucket, and without a key."""
 HTTP = [
     "GET /", "GET /login", "GET /healthz", "GET /readyz", "GET /metrics", "GET /events", "GET /pages/main.js",
     "GET /dashboard/pins", "GET /dashboard/explain?ref=small", "GET /dashboard/download?ref=small",
@@ -166,7 +167,7 @@ SETTINGS = {
     "<Expiration><Days>36500</Days></Expiration><AbortIncompleteMultipartUpload><DaysAfterInitiation>36500"
     "</DaysAfterInitiation></AbortIncompleteMultipartUpload></Rule></LifecycleConfiguration>",
 }
-"""Of a bucket."""
+"""Bucket configurations, by subresource."""
 VAULT_SETTINGS = {
     "object-lock": "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>"
     "<Mode>GOVERNANCE</Mode><Years>70</Years></DefaultRetention></Rule></ObjectLockConfiguration>",
@@ -182,13 +183,13 @@ VAULT = {
         "x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": "2099-01-01T00:00:00Z",
     },
 }
-"""The objects of a bucket with locks, and the headers that they are put with."""
+"""The objects of the bucket with Object Lock, and the headers to put them with."""
 PARTS = [b"\0" * 5 * 1024 * 1024, b"the end"]
-"""Only the last may be smaller."""
+"""Only the last part may be smaller than 5 MiB."""
 
 
 def sources(folder: Path) -> None:
-    """What is stored."""
+    """Create the files to store."""
     for name, size in {"small": 400, "empty": 0, "big": 1_400_000, "cut": 600_000, "blake": 1_200_000,
                        "copies": 100, "new": 200, "lasting": 100, "lost": 100, "notes-1": 100,
                        "notes-2": 120}.items():
@@ -200,7 +201,7 @@ def sources(folder: Path) -> None:
         (folder / name / "sub" / "more").write_bytes(lines(name, 70_000 if name == "tree" else 100))
         (folder / name / "link").symlink_to("sub/größe")
     (folder / "wide").mkdir()
-    for number in range(1300):  # with names that long a directory of more than one block
+    for number in range(1300):  # with names this long, the directory needs several blocks
         (folder / "wide" / f"{number:0200d}").write_bytes(b"")
     (folder / "many").mkdir()
     for number in range(MANY):
@@ -217,7 +218,7 @@ def sources(folder: Path) -> None:
 
 
 class Released(Node):
-    """A node of another tree."""
+    """A node that runs another source tree."""
 
     def __init__(self, folder: Path, tree: Path) -> None:
         super().__init__(folder, "node", {})
@@ -225,19 +226,19 @@ class Released(Node):
         self.program = tree / "bin/p2pfs-node"
 
     def run(self, program: str, *words: str, **options: Any) -> subprocess.CompletedProcess[str]:
-        """One of its commands, in the folder of the node."""
+        """Run one of that tree's programs in the node's directory."""
         return subprocess.run(
             [sys.executable, str(self._tree / "bin" / program), *words], cwd=self.folder, capture_output=True,
             text=True, errors="surrogateescape", env=clean_environment(), check=False, **options,
         )
 
     def command(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """`p2pfs-cli` with this node."""
+        """Run `p2pfs-cli` against this node."""
         return self.run("p2pfs-cli", f"--node={self.control}", *words)
 
 
 def make(node: Released, port: int, http_port: int) -> dict[str, dict[str, str]]:
-    """Set it up and store all there is; a hash of each, by what it is called."""
+    """Set up the node and store everything. Returns the content hashes by REF."""
     options = [f"node.listen={node.address}", f"s3.listen=127.0.0.1:{port}", *OPTIONS]
     options.append(f"gateway.listen=127.0.0.1:{http_port}")
     made = node.run("p2pfs-node", "init", "-c", "node.ini", *(f"-o{option}" for option in options))
@@ -267,7 +268,7 @@ def make(node: Released, port: int, http_port: int) -> dict[str, dict[str, str]]
 
 
 def store(node: Released, name: str, how: str = "") -> str:
-    """The REF that means this very content: its name or link, or its CID when there are later ones of that name."""
+    """Store a path and return a REF for exactly this content: its link or name, or its CID if the name is reused."""
     done = node.command("--json", "store", *how.split(), name)
     assert done.returncode == 0, done.stderr
     told = json.loads(done.stdout)
@@ -275,7 +276,7 @@ def store(node: Released, name: str, how: str = "") -> str:
 
 
 def fill(door: S3Client) -> None:
-    """Buckets with one of each thing that S3 clients keep."""
+    """Create buckets with an example of everything that S3 clients can store."""
     def done(method: str, path: str, body: bytes = b"", query: str = "", **headers: str) -> Answer:
         answer = door(method, path, body, dict(parse_qsl(query, keep_blank_values=True)), headers)
         assert answer.status in (200, 204), answer.body
@@ -306,7 +307,7 @@ def fill(door: S3Client) -> None:
 
 
 def lose(data_dir: Path) -> None:
-    """What a power loss may take: the files of blocks that are in the log of small ones."""
+    """Simulate a power loss by deleting the files of the blocks that are in the write-ahead log."""
     log = (data_dir / "recent" / "1").read_bytes()
     lost = [path for path in data_dir.glob("blocks/*/*") if path.stat().st_size and path.read_bytes() in log]
     assert len(lost) >= MANY
@@ -315,7 +316,7 @@ def lose(data_dir: Path) -> None:
 
 
 def versions(door: S3Client) -> Iterator[str]:
-    """Questions for each version, and for the parts of what is not complete. Those with a lock cannot be deleted."""
+    """Yield requests for each version, for the parts of the incomplete upload, and to delete the locked versions."""
     listed = door("GET", "/photos", query={"versions": ""})
     yield from (f"GET /photos/{key}?versionId={id}" for key, id in zip(
         listed.texts("Key"), listed.texts("VersionId"), strict=True))
@@ -327,7 +328,7 @@ def versions(door: S3Client) -> Iterator[str]:
 
 
 def pack(folder: Path, archive_path: Path) -> None:
-    """What the test needs of the folder."""
+    """Archive the files that the tests need."""
     def plain(file: tarfile.TarInfo) -> tarfile.TarInfo | None:
         file.uname = file.gname = ""
         return None if file.name.endswith(".sock") else file
@@ -338,7 +339,7 @@ def pack(folder: Path, archive_path: Path) -> None:
 
 
 def main(commit: str) -> None:
-    """Write both files."""
+    """Write the archive and the JSON file."""
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
         folder = Path(name)
         sources(folder)
@@ -354,7 +355,7 @@ def main(commit: str) -> None:
             talk.close()
         finally:
             node.kill()
-    id = heard[0][2][1]["id"]  # of the first answer to HELLO
+    id = heard[0][2][1]["id"]  # from the first HELLO response
     (HERE / f"{commit}.json").write_text(json.dumps({"id": id, **stored, "talk": heard}, indent=1) + "\n")
 
 

@@ -1,4 +1,4 @@
-"""Makes `raft/COMMIT.json`: what four nodes of a release said to each other, one message of each form.
+"""Records `raft/COMMIT.json`: one example of each shape of Raft message between four nodes of a release.
 
     .venv/bin/python -m tests.released.record_raft COMMIT
 """
@@ -21,7 +21,7 @@ HERE = Path(__file__).parent
 
 
 def write(cluster: Mixed) -> None:
-    """At each node: changes that are made, one that is refused, and reads."""
+    """At each node, make successful writes, rejected writes and reads."""
     for node in cluster.running():
         client, path = s3(node), f"/bucket/größe {node.name}"
         wait_until(lambda client=client, path=path: client("PUT", path, b"x").status == 200, WAIT_S, "a write")
@@ -35,7 +35,7 @@ def write(cluster: Mixed) -> None:
 
 
 def exercise(cluster: Mixed) -> None:
-    """A bootstrap, a learner, a leader that hands over, one that dies, and nodes that lag beyond the log."""
+    """Cover a bootstrap, a learner, a leader transfer, a leader crash, and nodes that need a snapshot."""
     cluster.bootstrap(cluster[0])
     write(cluster)
     for end in ("stop", "kill"):
@@ -52,7 +52,7 @@ def exercise(cluster: Mixed) -> None:
 
 
 def form(value: Any) -> Any:
-    """What is left of a meaning without its numbers and texts."""
+    """Reduce a parsed message to its structure, without the values of numbers and strings."""
     if isinstance(value, dict):
         return [[name, form(it)] for name, it in value.items()]
     if isinstance(value, list):
@@ -61,7 +61,7 @@ def form(value: Any) -> Any:
 
 
 def main(commit: str) -> None:
-    """Write the file."""
+    """Record the messages and write the file."""
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
         folder = Path(name)
         tree, log = checkout(commit, folder / "tree"), folder / "tapped"

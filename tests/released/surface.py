@@ -1,10 +1,10 @@
-"""What programs are written against: the lines of surface.txt, which began as those of commit 2295955.
+"""Describes the public interface as the lines of surface.txt, which started from commit 2295955.
 
-    NAME = WORDS    stays just so
-    NAME : WORDS    may get more words
+    NAME = WORDS    must not change
+    NAME : WORDS    may gain words
 
-`make reference` writes down what is new, since it stays from then on, and refuses what is a break. To correct a wrong
-result is none: change its line by hand.
+`make reference` records additions, which must then be kept, and refuses breaking changes. Correcting a wrong result is
+not a breaking change: edit its line by hand.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ RECORDED = Path(__file__).with_name("surface.txt")
 
 
 def surface() -> list[str]:
-    """All lines of this tree."""
+    """Return all lines for this tree."""
     return [line.strip() for line in (*python(), *commands(), *tables(), *routes())]
 
 
 def tables() -> Iterator[str]:
-    """Verbs of the wire, options, metrics."""
+    """Yield the lines for wire verbs, options and metrics."""
     for kind, table in {"verb": wire.VERBS, "record": wire.RECORDS}.items():
         for verb in table.values():
             words = [name for name, _ in verb.args]
@@ -49,7 +49,8 @@ def tables() -> Iterator[str]:
 
 
 def routes() -> Iterator[str]:
-    """Of HTTP: paths, and the API's requests with status, right and parameters. Of S3: operations and their rights."""
+    """Yield the HTTP paths, the API routes with status, right and parameters, and the S3 operations with their rights.
+    """
     yield f"http paths : {' '.join(room.path for room in router.ROOMS)}"
     for route in ROUTES:
         name = f"http {route.method} /api/v1/{route.path}"
@@ -65,7 +66,7 @@ def routes() -> Iterator[str]:
 
 
 def python() -> Iterator[str]:
-    """What can be imported, called and unpacked."""
+    """Yield the lines for the Python API: exports, signatures, result fields and errors."""
     yield f"p2pfs : {' '.join(sorted(p2pfs.__all__))}"
     yield f"p2pfs.client : {' '.join(sorted(client.__all__))}"
     yield from arguments("Client", client.Client)
@@ -75,7 +76,7 @@ def python() -> Iterator[str]:
         for name in filter(lambda name: inspect.isroutine(getattr(kind, name)), names):
             yield from arguments(f"{kind.__name__}.{name}", getattr(kind, name))
     for name, shape in (vars(answers) | vars(reports)).items():
-        if hasattr(shape, "_fields") and not name.startswith("_"):  # in JSON these are the names, too
+        if hasattr(shape, "_fields") and not name.startswith("_"):  # these are also the JSON field names
             yield f"answer {name} = {' '.join(shape._fields)}"
             if later := [field for field in inspect.get_annotations(shape) if field not in shape._fields]:
                 yield f"answer {name} : {' '.join(later)}"
@@ -86,7 +87,7 @@ def python() -> Iterator[str]:
 
 
 def arguments(name: str, function: Callable[..., object]) -> Iterator[str]:
-    """Those that a caller has to give, or may give by their place; and those that go by name only."""
+    """Yield a line for the required and positional parameters, and one for the optional keyword-only parameters."""
     given: list[str] = []
     named: list[str] = []
     for one in inspect.signature(function).parameters.values():
@@ -100,7 +101,7 @@ def arguments(name: str, function: Callable[..., object]) -> Iterator[str]:
 
 
 def commands() -> Iterator[str]:
-    """Each command with its arguments, all options, and the variables of the environment."""
+    """Yield the lines for commands with their arguments, options, and environment variables."""
     for program, text in {"p2pfs-cli": usage.USAGE, "p2pfs-node": daemon.USAGE}.items():
         usages = text.partition("\nUsage:\n")[2].partition("\n\n")[0].replace("[options] ", "")
         for pattern in re.split(rf"^  {program} ", usages, flags=re.MULTILINE)[1:]:
@@ -112,7 +113,7 @@ def commands() -> Iterator[str]:
 
 
 def broken(before: Iterable[str], now: Iterable[str]) -> Iterator[str]:
-    """What programs that were written against the one miss in the other."""
+    """Yield the changes from `before` to `now` that would break existing programs."""
     found: dict[str, str] = {}
     for line in now:
         name, words = split(line)
@@ -129,14 +130,14 @@ def broken(before: Iterable[str], now: Iterable[str]) -> Iterator[str]:
 
 
 def split(line: str) -> tuple[str, str]:
-    """A line's name with its sign, and its words."""
+    """Split a line into its name, including the sign, and its words."""
     match = re.fullmatch(r"(.+? [=:])(?: (.*))?", line)
     assert match, line
     return match[1], match[2] or ""
 
 
 def main() -> None:
-    """Write down what is new."""
+    """Record the additions, or exit if there is a breaking change."""
     now = surface()
     if lost := list(broken(RECORDED.read_text().splitlines(), now)):
         sys.exit("\n".join(["this breaks programs of others:", *lost]))

@@ -1,6 +1,6 @@
-"""A node as others use it: by commands, the control socket, HTTP, S3, and as a member. What they hear is kept as JSON.
+"""Sends requests to a node by CLI, control socket, HTTP, S3 and as a member, and converts the responses to JSON.
 
-Knows the bytes of the protocol by itself, so that what was recorded once is asked in the same way for ever.
+It implements the wire protocol itself, so that recorded requests are always replayed with the same bytes.
 """
 
 from __future__ import annotations
@@ -25,33 +25,33 @@ from devtools.harness.cluster import Node
 from devtools.harness.s3 import S3Client, send
 
 Command = Callable[..., "subprocess.CompletedProcess[str]"]
-"""Runs `p2pfs-cli` with these words."""
+"""Runs `p2pfs-cli` with these arguments."""
 WAIT_S = 60.0
 WITH_FILE = (b"FD ", b"FETCH ")
-"""Lines that an open file goes along with."""
+"""Request lines that are sent with a file descriptor."""
 ME = "m" * 32
-"""What stands for the member's id in a question."""
+"""Placeholder for the member's id in a request."""
 READER = "reader"
 """An access key that may read one bucket."""
 OF_CONTENT = ("/api/v1/", "/ipfs/", "/pins/")
-"""Paths whose answers programs read. Of all others, and of pages and error texts, only status and media type stay."""
+"""Paths whose responses programs parse. For other paths, HTML and error texts, only status and media type are kept."""
 HTTP_HEADERS = ("accept-ranges", "allow", "content-disposition", "content-type", "etag", "location", "x-ipfs-path")
 PROGRESS = (b'{"bytes":', b'{"phase":')
-"""How parts begin that come when time has passed."""
+"""Prefixes of progress reports, which depend on timing."""
 SHORT = 4096
 OF_ONE_ANSWER = frozenset({"connection", "content-length", "date", "server", "x-amz-id-2", "x-amz-request-id"})
-"""Headers that the next answer has otherwise."""
+"""Headers that differ between responses."""
 VARIES = frozenset({
     "Message", "RequestId", "address", "addresses", "advice", "audit", "buffers_in_use", "created", "expires",
     "free", "free_bytes", "health", "id", "incarnation", "instance", "is_current", "is_done_once", "last_seen",
     "live_blocks", "live_bytes", "memory_bytes", "message", "next", "oldest_scrub_s", "reasons", "rows", "rtt_ms",
     "scrub", "seconds", "time_ms", "token", "until", "uptime_s", "used", "used_bytes", "verdict", "version", "zone",
 })
-"""Fields that are another time's, or the machine's: only their kind is compared."""
+"""Fields that depend on the time or the machine. Only their type is compared."""
 
 
 class Talk:
-    """`ask` somebody's question, and hear what the node says to it."""
+    """Connections to one node, for each kind of caller."""
 
     def __init__(
         self, command: Command, node: Node, context: ssl.SSLContext, id: str, s3_port: int, http_port: int
@@ -70,15 +70,18 @@ class Talk:
             one.settimeout(WAIT_S)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connections."""
         for one in self._sockets.values():
             one.close()
 
     def ask(self, who: str, says: str) -> list[Any]:
-        """What `command`, `client`, `member`, `s3` or `http` hears; a second word says with which credentials."""
+        """Send a request as "command", "client", "member", "s3" or "http", and return the response. A second word in
+        `who` selects the credentials.
+        """
         if who == "command":
             done = self._command(*shlex.split(says))
-            failures = [line for line in done.stderr.splitlines() if line.startswith("{")]  # what --json says of them
+            # the errors that --json prints
+            failures = [line for line in done.stderr.splitlines() if line.startswith("{")]
             return [done.returncode, *(readable(line.encode()) for line in [*done.stdout.splitlines(), *failures])]
         if who.startswith("s3"):
             return self._ask_s3(who, says)
@@ -98,7 +101,7 @@ class Talk:
         return heard
 
     def _ask_http(self, who: str, says: str) -> list[Any]:
-        """Status, headers and body. The request's body follows its first line."""
+        """Return status, headers and body. The request body follows the first line of `says`."""
         line, _, body = says.partition("\n")
         method, target = line.split()
         headers = {"Authorization": f"Bearer {self._token.read_text()}"} if who == "http" else {}
@@ -115,7 +118,7 @@ class Talk:
         return [answer.status, told, json.loads(content) if kind == "application/json" else readable(content)]
 
     def _ask_s3(self, who: str, says: str) -> list[Any]:
-        """Status, headers and body."""
+        """Return status, headers and body."""
         method, _, target = says.partition(" ")
         path, _, query = target.partition("?")
         if who == "s3 anonymous":
@@ -131,7 +134,7 @@ class Talk:
 
     @staticmethod
     def _answer(sock: socket.socket) -> list[Any]:
-        """All parts as one, and the last word; or the name of an error."""
+        """Return the concatenated parts and the final body, or the error token."""
         parts = b""
         with sock.makefile("rb") as stream:
             while True:
@@ -147,7 +150,7 @@ class Talk:
 
 
 def readable(body: bytes) -> Any:
-    """JSON as what it means, short text as it is, of anything else the hash."""
+    """Return parsed JSON, short text unchanged, or the hash of anything else."""
     try:
         text = body.decode("ascii")
         if text.startswith(("{", "[")):
@@ -161,7 +164,7 @@ def readable(body: bytes) -> Any:
 
 
 def plain(element: ElementTree.Element) -> Any:
-    """The text of an XML element, or all that is in it by its name."""
+    """Return an XML element's text, or its children grouped by name."""
     found: dict[str, list[Any]] = {}
     for child in element:
         found.setdefault(child.tag.rpartition("}")[2], []).append(plain(child))
@@ -169,7 +172,7 @@ def plain(element: ElementTree.Element) -> Any:
 
 
 def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
-    """What somebody who understood the one misses in the other. Objects may have more fields than they had."""
+    """Yield the differences that would break a reader of `before`. Objects may gain fields."""
     if where.rpartition(".")[2] in VARIES:
         if before is not None and type(before) is not type(now):
             yield f"{where}: {before!r} was {type(before).__name__}, {now!r} is not"
@@ -187,7 +190,7 @@ def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
 
 
 def content(path: Path, *, is_preserved: bool = False) -> str:
-    """A hash of all that is at a path: names, bytes, and where links point; modes and times when they are kept."""
+    """Hash a tree's names, bytes and link targets, and also its modes and times if `is_preserved`."""
     found = hashlib.sha256()
     for one in [path, *sorted(path.rglob("*"))]:
         what = os.readlink(one).encode() if one.is_symlink() else b"" if one.is_dir() else one.read_bytes()

@@ -1,4 +1,4 @@
-"""`p2pfs-node` of the tree in $TAP_TREE, which appends each Raft request and answer to $TAP_LOG as a line of JSON."""
+"""Runs `p2pfs-node` from the tree in $TAP_TREE, and appends each Raft request and response to $TAP_LOG as JSON."""
 
 import json
 import os

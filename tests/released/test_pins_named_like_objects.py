@@ -1,4 +1,4 @@
-"""Before there were buckets a pin could be called `s3://BUCKET/KEY`. It still is, where there is no such bucket."""
+"""Before buckets existed, a pin could be named `s3://BUCKET/KEY`. Such names still work if there is no such bucket."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FILES = ("s3://bkt/key", "s3://removed/key", "s3://No Bucket", "s3://later/key")
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    """This version, with what that release stored."""
+    """A node of this version, with data stored by the release."""
     if not is_in_history(RELEASE):
         pytest.skip(f"git has no commit {RELEASE}")
     folder = tmp_path_factory.mktemp("pins")

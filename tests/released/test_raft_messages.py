@@ -1,6 +1,6 @@
-"""What nodes of a release said to each other about the ledger is understood, and said to them in the same bytes.
+"""Raft messages recorded from a release parse to the same values, and encode to the same bytes.
 
-How the records were made: `record_raft`.
+`record_raft` makes the recordings.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""What earlier versions stored is read back whole, who spoke with them is answered as before, and they are understood.
+"""Compatibility with releases: their data is readable, their requests get the same responses, and theirs parse.
 
-How the records were made, one for each commit that has a file here: `record`.
+`record` makes the recordings, one for each commit that has a file here.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(HERE.glob(
 
 
 def each(read: Callable[[Any], object]) -> Callable[[Any], object]:
-    """One object or several."""
+    """Apply a parser to one object or to each of a list."""
     return lambda rows: [read(row) for row in (rows if isinstance(rows, list) else [rows])]
 
 
@@ -53,7 +53,7 @@ READERS: dict[str, tuple[Callable[[Any], object] | None, Callable[[Any], object]
     "RESTORE": (None, of(answers.Repinned)), "PEERS": (each(of(answers.Peer)), None),
     "STATUS": (None, of(reports.Status)),
 }
-"""What reads the parts, and the last word, of the answer to a verb."""
+"""For each verb, the parsers of the response's parts and of its final body."""
 
 
 @pytest.fixture(scope="module", params=RECORDS)
@@ -72,14 +72,14 @@ def http_port() -> int:
 
 
 def as_of_now(member: tarfile.TarInfo, path: str) -> tarfile.TarInfo:
-    """Or blocks that no pin wants, but `restore` does, would be too old to be kept a year after the record."""
+    """Reset the mtime, or unpinned blocks that `restore` needs would be collected a year after the recording."""
     member.mtime = time.time()
     return member
 
 
 @contextlib.contextmanager
 def running(commit: str, folder: Path, s3_port: int, http_port: int) -> Iterator[Node]:
-    """This version, with the data directory and the configuration of the other."""
+    """Run this version with a release's data directory and configuration."""
     with tarfile.open(HERE / f"{commit}.tar.xz") as archive:
         archive.extraction_filter = as_of_now
         archive.extractall(folder)
@@ -144,7 +144,7 @@ def test_an_upload_that_e02f8ee_began_is_completed_after_a_crash_and_a_collectio
 
 @pytest.mark.parametrize("verb", READERS)
 def test_what_an_older_node_says_is_understood(verb: str) -> None:
-    """A new field may be missing: it has a default."""
+    """Fields added since the release must have defaults."""
     for commit, record in RECORDS.items():
         heard = [heard for _, says, heard in record["talk"] if says.startswith(f"{verb} ") or says == f"{verb}\r\n"]
         assert heard, commit

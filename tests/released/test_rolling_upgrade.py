@@ -1,4 +1,4 @@
-"""Real nodes of e02f8ee beside those of this tree: buckets are written and read all through a rolling upgrade."""
+"""Buckets stay readable and writable throughout a rolling upgrade of real nodes from e02f8ee to this tree."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @contextlib.contextmanager
 def writing(cluster: Mixed) -> Iterator[list[str]]:
-    """New objects go to all nodes in turn, running or not. The paths that were acknowledged; each is its own body."""
+    """Write new objects to all nodes in turn, running or not. Yields the acknowledged paths; each body is its path."""
     acknowledged: list[str] = []
     client, is_over = s3(*cluster), threading.Event()
 
@@ -51,7 +51,7 @@ def writing(cluster: Mixed) -> Iterator[list[str]]:
 
 
 def check_each_pair(cluster: Mixed, step: str) -> None:
-    """What one node acknowledged every node shows at once, and a condition holds at all of them."""
+    """Check that a write at any node is immediately visible to reads and conditional writes at all nodes."""
     for node in cluster.running():
         body, client = f"{step} at {node.name}".encode(), s3(node)
         wait_until(lambda client=client, body=body: client("PUT", "/bucket/last", body).status == 200, WAIT_S,
@@ -62,7 +62,7 @@ def check_each_pair(cluster: Mixed, step: str) -> None:
 
 
 def restart(cluster: Mixed, node: Node, tree: Path | None) -> None:
-    """With that release, or this tree. It misses some writes."""
+    """Restart the node with the release in `tree`, or with this tree. It misses some writes while it is down."""
     assert node.stop() == 0
     check_each_pair(cluster, f"without {node.name}")
     use(node, tree)
@@ -72,7 +72,7 @@ def restart(cluster: Mixed, node: Node, tree: Path | None) -> None:
 
 
 def check_all(cluster: Mixed, acknowledged: list[str]) -> None:
-    """Nothing is lost, all nodes list the same, and all are healthy."""
+    """Check that no object is lost, that all listings are equal, and that all nodes are healthy."""
     assert len(acknowledged) > len(cluster.nodes)
     listings = [s3(node)("GET", "/bucket", query={"versions": ""}).body for node in cluster]
     assert len(set(listings)) == 1

@@ -1,4 +1,4 @@
-"""What was released keeps working: names, arguments, defaults, flags, exit codes, fields, verbs, options, metrics."""
+"""The released interface is stable: names, arguments, defaults, flags, exit codes, fields, verbs, options, metrics."""
 
 from __future__ import annotations
 

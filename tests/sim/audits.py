@@ -1,7 +1,7 @@
-"""Audits of several nodes, step by step, so that a test can interleave them in any order it likes.
+"""Simulates the audits of several nodes step by step, so that a test can interleave them in any order.
 
-Each node has its own view of who may own shards, right or wrong, and its own catalog. What a node does between two
-questions to others is one step; `Node.work` stops after each. Decisions are those of `p2pfs.core.repair.audit`.
+Each node has its own catalog and its own, possibly wrong, view of the members. A step is what a node does between two
+requests to other nodes, and `Node.work` yields after each. The decisions come from `p2pfs.core.repair.audit`.
 """
 
 from __future__ import annotations
@@ -16,35 +16,35 @@ from p2pfs.core.placement import Candidate, Placement
 from p2pfs.core.repair.audit import Live, Stand, Task, decide, may_give_up, owners, wanted
 
 GRACE = 1000
-"""The age that collection wants; one step takes 1."""
+"""The minimum age for garbage collection. One step takes one time unit."""
 
 
 def block(number: int) -> bytes:
-    """Some block."""
+    """Return the multihash of a test block."""
     return b"\x12\x20" + hashlib.sha256(b"%d" % number).digest()
 
 
 @lru_cache(maxsize=512)
 def placement(ids: frozenset[str]) -> Placement:
-    """The placement that a node computes which takes these for the members."""
+    """Return the placement for this set of members."""
     return Placement(Candidate(id, 1.0, "") for id in ids)
 
 
 @lru_cache(maxsize=65536)
 def order(ids: frozenset[str], shard: int) -> tuple[str, ...]:
-    """The rank order of a shard in the view of such a node."""
+    """Return a shard's rank order among these members."""
     return placement(ids).order(shard)
 
 
 class Record(NamedTuple):
-    """What a catalog says of a block: how many copies its pin wants, 0 once that was removed."""
+    """A block's catalog record: the replica count of its pin, or 0 once the pin is removed."""
 
     stamp: int
     copies: int
 
 
 class Node:
-    """A disk, a catalog, and a view."""
+    """A node's disk, catalog and view of the members."""
 
     def __init__(self, id: str, members: Iterable[str], room: int | None) -> None:
         self.id = id
@@ -61,10 +61,10 @@ class Node:
 
 
 class World:
-    """All nodes, each with room for so many blocks.
+    """All nodes, each with space for `room` blocks.
 
-    `without` switches off one of the things that keep blocks safe, to see what it is good for: "renewal" by the
-    question of who gives up, "token" (a discard of whatever is there), "age" and "comparing" (of catalogs) in
+    `without` disables one safeguard, to show that it is needed: "renewal" (a HAVE request renews the block), "token" (a
+    discard applies only to an unrenewed block), and the "age" check and catalog sync ("comparing") of garbage
     collection.
     """
 
@@ -82,12 +82,12 @@ class World:
         self.nodes[id] = Node(id, [*self.nodes, id], None)
 
     def is_owner(self, id: str, what: bytes) -> bool:
-        """By its own view."""
+        """Return whether the node owns the block, according to its own view."""
         live = self.live(self.nodes[id], what) or Live(what, self.truth[what].copies, 1, False)
         return id in owners(self.stand(self.nodes[id], what), live)
 
     def place(self, what: bytes, copies: int, holders: Iterable[str]) -> None:
-        """An acknowledged block that everybody knows of, old enough to be collected if nobody wanted it."""
+        """Add an acknowledged block that all nodes know, old enough to be collected if it were unpinned."""
         self.pin(what, copies, self.nodes.values())
         for id in holders:
             self.nodes[id].holds[what] = self.now - GRACE
@@ -103,10 +103,10 @@ class World:
         return [node.id for node in self.nodes.values() if what in node.holds]
 
     def lost(self) -> list[bytes]:
-        """What is wanted and on no disk."""
+        """Return the live blocks that are on no disk."""
         return [what for what, record in self.truth.items() if record.copies and not self.holders(what)]
 
-    # --- what a node answers -------------------------------------------------------------------------
+    # --- request handlers ----------------------------------------------------------------------------
 
     def have(self, id: str, what: bytes) -> bool:
         node = self.nodes[id]
@@ -133,10 +133,10 @@ class World:
         del node.holds[what]
         return True
 
-    # --- what a node does ----------------------------------------------------------------------------
+    # --- background work -----------------------------------------------------------------------------
 
     def run(self, id: str) -> None:
-        """One step of what a node is at: a pass, if it is at nothing."""
+        """Run one step of the node's current work, starting an audit pass if it is idle."""
         self.now += 1
         node = self.nodes[id]
         if not node.is_up:
@@ -209,7 +209,7 @@ class World:
             self.collected += self.discard(node, what, token)
 
     def begin_store(self, id: str, what: bytes, copies: int) -> None:
-        """Whatever the node was at, it stores now."""
+        """Replace the node's current work with a store."""
         self.nodes[id].work = self._store(self.nodes[id], what, copies)
 
     def _store(self, node: Node, what: bytes, copies: int) -> Iterator[None]:
@@ -219,12 +219,12 @@ class World:
             if kept < copies and self.nodes[id].is_up:
                 kept += self.have(id, what) or self.put(id, what)
         yield
-        # A store must not take so long that its first blocks become old before its pin is there.
+        # A store must not take so long that its first blocks become collectable before its pin exists.
         if kept and self.now - begin < GRACE // 2:
             self.pin(what, copies, [node])
 
     def learn(self, id: str, members: Iterable[str]) -> None:
-        """A node hears who owns, and all that any node's catalog has; one that is away hears nothing."""
+        """Give a running node the member list and the records of all catalogs."""
         node = self.nodes[id]
         if not node.is_up:
             return
@@ -233,7 +233,7 @@ class World:
             node.merge(other.catalog)
 
     def settle(self, members: Iterable[str]) -> None:
-        """All see the same; then passes of those that are up until nothing changes any more."""
+        """Give all running nodes the same view, then run their audit passes until nothing changes."""
         for node in self.nodes.values():
             self.learn(node.id, members)
             node.work = None

@@ -1,6 +1,7 @@
-"""Nodes with a ledger in one process: a virtual clock, disks that lose what was not synced, and a network that loses,
-doubles and delays. Each node's clock has its own speed. What `p2pfs.core.raft.state_machine` asks of its owner is done
-here.
+"""Simulates a Raft group in one process, acting as the caller of `p2pfs.core.raft.state_machine`.
+
+Time is virtual, and each node's clock has its own rate. Disks lose unsynced writes, and the network drops, duplicates
+and delays messages.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
 
 TICK_S = 0.1
 TIMING = RaftTiming(beat_s=0.15, patience_s=0.6)
-"""Hasty, so that there are many clerks in a short history."""
+"""Short timeouts, so that a short history has many leaders."""
 OUT_AFTER_S = 3.0
 PAGE_ROWS = 2
 Row = tuple[Any, int]
-"""A value, None for a tombstone, and the seq that changed it last."""
+"""A value (None for a tombstone) and the index of its last change."""
 Done = Callable[[bool | None, Position], None]
 
 
@@ -47,7 +48,7 @@ START = AppliedState()
 
 @dataclass
 class Data:
-    """What is on a disk."""
+    """The contents of a disk."""
 
     term: int = 0
     vote: str = ""
@@ -64,7 +65,7 @@ class Data:
 
 
 class Change(NamedTuple):
-    """A transaction."""
+    """A disk transaction."""
 
     write: Write | None = None
     apply: tuple[LogEntry, ...] = ()
@@ -72,7 +73,7 @@ class Change(NamedTuple):
     page: tuple[SnapshotChunk, dict[str, Row]] | None = None
 
     def run(self, data: Data) -> dict[Position, bool]:
-        """Returns the outcome of each command."""
+        """Apply the transaction to `data`, and return the outcome of each command."""
         if self.write:
             data.term, data.vote = self.write.term, self.write.vote
             if self.write.cut is not None:
@@ -99,17 +100,17 @@ class Change(NamedTuple):
 
 
 class Era(NamedTuple):
-    """Begun by members that went on without the others."""
+    """A recovery epoch, begun by the survivors of a lost quorum."""
 
     begun: float
     entries: set[Position]
-    """Which it goes on from."""
+    """The entries that the epoch starts from."""
     synced: set[Position]
-    """What all had that were not struck."""
+    """The entries that any member that was not forgotten had synced."""
 
 
 class Disk:
-    """A crash leaves what was synced, and as much as it likes of what came after, in order."""
+    """A disk that keeps its synced transactions in a crash, plus an arbitrary prefix of the later ones."""
 
     def __init__(self, data: Data) -> None:
         self.data = data
@@ -132,23 +133,23 @@ class Disk:
 
 
 class Node:
-    """A member: its disk, its process, and who waits for it."""
+    """A member, with its disk, its process and its pending requests."""
 
     def __init__(self, world: World, name: str, data: Data) -> None:
         self.world = world
         self.name = name
         self.disk = Disk(data)
         self.set_aside: list[Data] = []
-        """Tables whose history was superseded."""
+        """Tables whose history was discarded."""
         self.life = 0
         self.down_since: float | None = None
         self.is_paused = False
         self.is_lost = False
-        """Its machine burnt, as far as the operator knows."""
+        """The operator believes that the machine is destroyed."""
         self.struck: set[str] = set()
-        """Members that are gone for good, as far as this node has heard."""
+        """The members that this node knows to have been forgotten."""
         self.copies: dict[str, str] = {}
-        """By member, its ledger, as it said when it learned from this node."""
+        """The Raft id that each member last reported to this node."""
         self.held: list[Callable[[], None]] = []
         self.speed = world.chance.uniform(0.975, 1.025)
         self.start()
@@ -163,7 +164,7 @@ class Node:
 
     @property
     def level(self) -> AppliedState:
-        """Of the table as it is, not as it will be when all steps are done."""
+        """The table's current applied state, without the pending steps."""
         return self.disk.data.level
 
     def start(self) -> None:
@@ -192,7 +193,7 @@ class Node:
         self.disk = Disk(Data(ledger=next(self.world.ledgers)))
 
     def restore(self, copy: Data, is_noticed: bool) -> None:
-        """While it is down. It notices a copy of files, and no snapshot of its machine."""
+        """Restore the disk while the node is down. A node notices copied files, but not a reverted machine snapshot."""
         self.disk = Disk(replace(copy.copy(), ledger=next(self.world.ledgers) if is_noticed else copy.ledger))
 
     def _supersede(self, term: int) -> None:
@@ -203,7 +204,7 @@ class Node:
         self.start()
 
     def conflicts(self) -> set[tuple[str, Row]]:
-        """The rows that it would keep of the tables that it set aside."""
+        """Return the rows of the discarded tables that the node would keep as conflicts."""
         return {
             (key, row) for data in self.set_aside for key, row in data.rows.items()
             if row[1] > (last_common(data.level, self.level) or 0)
@@ -272,14 +273,14 @@ class Node:
         for done in ready:
             done()
 
-    # --- what the node does by itself ----------------------------------------------------------------
+    # --- background work -----------------------------------------------------------------------------
 
     def _tick(self) -> None:
         self.do(self.keeper.tick(self.now_s))
         self.world.after(TICK_S, self, self._tick)
 
     def _look_around(self) -> None:
-        """The clerk looks who should be a keeper; others learn."""
+        """Update the view of the members. Then a leader reviews the voters, and other nodes catch up if necessary."""
         there = [node for node in self.world.nodes.values() if node.name not in self.struck]
         seats = {id.partition("/")[0]: id for id in self.keeper.voters}
         copies = {node.name: self.copies.get(node.name) or seats.get(node.name, f"{node.name}/") for node in there}
@@ -304,7 +305,7 @@ class Node:
         self.do(self.keeper.meet(self.now_s, other))
 
     def _learn(self, name: str) -> None:
-        """Ask a node for entries, or a page."""
+        """Request log entries or a snapshot chunk from a node."""
         source, level, id = self.world.nodes[name], self.keeper.level, self.id
 
         def answer() -> None:
@@ -346,10 +347,10 @@ class Node:
             if step.takes_page and self.keeper.level.patched:
                 self._learn(name)
 
-    # --- what others ask of it -----------------------------------------------------------------------
+    # --- client requests -----------------------------------------------------------------------------
 
     def propose(self, body: bytes, done: Done) -> None:
-        """`done` gets the outcome, None when the command never happens, and where it is in the order."""
+        """Propose a command. `done` gets the outcome (None if it will never commit) and the log position."""
         try:
             step = self.keeper.propose(self.now_s, [body])
         except NotLeader:
@@ -360,13 +361,13 @@ class Node:
         self.do(step)
 
     def read(self, seq: int, done: Callable[[], None]) -> None:
-        """`done` is called when the table has reached that."""
+        """Call `done` once the table has reached index `seq`."""
         self._readers.append((seq, done))
         self._finish(Step())
 
 
 class World:
-    """The clock, the network, and what all agree on."""
+    """The clock, the network, and the global record of applied entries."""
 
     def __init__(self, seed: int, size: int, keepers: int) -> None:
         self.chance = random.Random(seed)
@@ -374,23 +375,23 @@ class World:
         self.timing = TIMING
         self.loss = self.doubling = self.lateness = 0.0
         self.outside = Node.__new__(Node)
-        """For what happens whether or not some node lives."""
+        """The owner of events that happen regardless of which nodes are running."""
         self.outside.life, self.outside.is_paused = 0, False
         self.cuts: set[tuple[str, str]] = set()
-        """From whom nothing gets to whom."""
+        """Pairs of sender and receiver whose messages are dropped."""
         self.order: dict[int, LogEntry] = {}
         self.before: dict[Position, Position] = {}
-        """Of each applied entry, the one before it."""
+        """The predecessor of each applied entry."""
         self.may_split = False
-        """Members are struck: what only they had is replaced."""
+        """Members may be forgotten, so entries that only they had may be replaced."""
         self.eras: dict[int, Era] = {}
-        """By its first term, each time that some went on without a majority."""
+        """The recovery epochs, by their first term."""
         self.may_fork = False
-        """Voters are rolled back: one position may have several entries."""
+        """Voters may be rolled back, so one position may have several entries."""
         self.acknowledged: list[LogEntry] = []
-        """Commands that changed a row, as their leaders said."""
+        """The commands that a leader acknowledged as having changed a row."""
         self.parents: dict[int, int] = {}
-        """By the hash of each applied entry, that of the one before it."""
+        """The predecessor's hash for the hash of each applied entry."""
         self.ledgers = count(2)
         self._events: list[tuple[float, int, Node, int, Callable[[], None]]] = []
         self._serial = count()
@@ -404,7 +405,7 @@ class World:
 
     @property
     def leaders(self) -> list[Node]:
-        """Who can say how new a table has to be."""
+        """The nodes that can serve a read index."""
         return [
             node for node in self.nodes.values()
             if node.down_since is None and node.keeper.reading(node.now_s) is not None
@@ -426,14 +427,14 @@ class World:
         self.now = end
 
     def resume(self, node: Node) -> None:
-        """Everything that waited happens at once."""
+        """Resume a paused node, running all its held events at once."""
         node.is_paused = False
         for what in node.held:
             self.after(0.0, node, what)
         node.held = []
 
     def send(self, sender: Node, receiver: Node, what: Callable[[], None]) -> None:
-        """May be lost or late."""
+        """Schedule an event at the receiver. It may be lost or delayed."""
         if (sender.name, receiver.name) in self.cuts or receiver.down_since is not None:
             return
         if self.chance.random() >= self.loss:
@@ -441,7 +442,7 @@ class World:
             self.after(self.chance.uniform(0, 2.0) if is_late else self.chance.uniform(0.0005, 0.005), receiver, what)
 
     def tell(self, sender: Node, id: str, message: Message) -> None:
-        """To the keeper of that id, if it still exists when the message arrives."""
+        """Send a Raft message, which is delivered only if that Raft id still exists on arrival."""
         receiver, sender_id = self.nodes[id.partition("/")[0]], sender.id
 
         def arrive() -> None:
@@ -452,7 +453,7 @@ class World:
             self.send(sender, receiver, arrive)
 
     def note(self, level: AppliedState, entries: tuple[LogEntry, ...]) -> None:
-        """All nodes apply the same."""
+        """Record applied entries, and assert that all nodes apply the same ones."""
         before, parent = level.position, level.hash
         for entry in entries:
             assert self.parents.setdefault(entry.hash, parent) == parent, "a table mixes two histories"
@@ -462,7 +463,7 @@ class World:
             before, parent = entry.position, entry.hash
 
     def order_up_to(self, position: Position) -> set[Position]:
-        """That entry and all before it."""
+        """Return the positions of that entry and of all its predecessors."""
         found = set()
         while position.seq:
             found.add(position)
@@ -470,7 +471,7 @@ class World:
         return found
 
     def strike(self, node: Node, is_struck: bool = True) -> None:
-        """The operator says that it is gone for good, or it says itself that it is not; each node hears it once."""
+        """Announce that a node was forgotten, or that it is back. Each node learns this once, after a random delay."""
         for other in self.nodes.values():
             news = other.struck.add if is_struck else other.struck.discard
             self.after(self.chance.choice([0.0, 0.1, 1.0, 3.0]), self.outside, partial(news, node.name))

@@ -1,4 +1,4 @@
-"""Audits that interleave in any order, with outdated views: nothing is lost, and all ends where it should."""
+"""Audits with stale views, interleaved in any order, lose no block and end with every block on its owners."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Step = tuple[str, int, int]
 
 
 def steps(*kinds: str) -> st.SearchStrategy[list[Step]]:
-    """What happens: mostly somebody's next step, for what is interesting lies between the steps."""
+    """Generate actions, mostly "run", because the interesting cases lie in how the steps interleave."""
     kind = st.sampled_from(["run"] * 6 + list(kinds))
     return st.lists(st.tuples(kind, st.integers(0, len(IDS) - 1), st.integers(0, 15)), min_size=20, max_size=120)
 
@@ -31,7 +31,9 @@ def some_of(mask: int) -> list[str]:
 
 
 def take(world: World, step: Step) -> None:
-    """`run`: its next step. `view`: it takes these for the members. `learn`: it sees all, and another's catalog."""
+    """Perform an action. "run" is the node's next step, "view" sets its members, and "learn" gives it all members and
+    another node's catalog.
+    """
     kind, number, value = step
     node = world.nodes[IDS[number]]
     what = BLOCKS[value % len(BLOCKS)]
@@ -53,7 +55,7 @@ def take(world: World, step: Step) -> None:
 
 
 class Start(NamedTuple):
-    """Who takes whom for members, and of each block how many copies are wanted and who holds it."""
+    """The initial state: each node's view of the members, and each block's replica count and holders."""
 
     views: list[int]
     blocks: list[tuple[int, int]]
@@ -83,7 +85,8 @@ ROOM = st.none() | st.integers(1, len(BLOCKS))
 @MANY
 @given(STARTS, steps("view", "view", "learn", "flip", "wait", "store", "remove"))
 def test_no_wanted_block_loses_its_last_copy(start: Start, happens: list[Step]) -> None:
-    """Joins, leaves and drains are changes of views here, and deaths are flips: each node may have heard of any."""
+    """Joins, leaves and drains are changes of view, and crashes are "flip" actions. Any node may know of any of them.
+    """
     world = start.world()
     for step in happens:
         take(world, step)
@@ -102,7 +105,7 @@ def test_audits_alone_never_make_fewer_copies_than_wanted(start: Start, happens:
 
 
 MUTUAL = Start([0b0010, 0b0001, 0, 0], [(1, 0b0011)] * 2)
-"""`a` takes `b` for the only member, `b` takes `a`: each would give up its copy for the other's."""
+"""Nodes a and b each see the other as the only member, so each would drop its replica in favor of the other's."""
 
 
 def loses(start: Start, happens: list[Step], without: str) -> bool:
@@ -120,7 +123,7 @@ def test_a_mutual_giving_up_needs_both_the_renewal_and_the_token(without: str, i
 
 @pytest.mark.parametrize(("without", "is_lost"), [("", False), ("age", True), ("comparing", True)])
 def test_collection_beside_a_store_needs_the_age_and_the_comparison(without: str, is_lost: bool) -> None:
-    """`a` stores a block whose only owner is `b`, which collects meanwhile, or long afterwards."""
+    """Node a stores a block whose only owner is b, which collects garbage during the store or long after it."""
     def loses_when(steps_before_the_pin: int, wait: int) -> bool:
         world = World("ab", without=without)
         for id in "ab":
@@ -140,7 +143,7 @@ def test_collection_beside_a_store_needs_the_age_and_the_comparison(without: str
 @pytest.mark.slow
 @pytest.mark.parametrize("without", ["renewal", "token"])
 def test_the_search_finds_a_loss_when_one_of_the_safeguards_is_off(without: str) -> None:
-    """So that the tests above are known to look where a loss would be."""
+    """This shows that the property tests above would find a loss."""
     find(
         st.tuples(STARTS, steps("view", "view", "learn")),
         lambda case: loses(case[0], case[1], without),
@@ -150,10 +153,11 @@ def test_the_search_finds_a_loss_when_one_of_the_safeguards_is_off(without: str)
     )
 
 
-# --- all ends where it should ------------------------------------------------------------------------
+# --- convergence -------------------------------------------------------------------------------------
 
 def check_settled(world: World) -> None:
-    """Every owner that has room holds its blocks, and nobody else keeps a leaf that all owners hold."""
+    """Check that each owner with free space has its blocks, and that no other node keeps a leaf that all owners have.
+    """
     for what, record in world.truth.items():
         for node in world.nodes.values():
             live = world.live(node, what)
@@ -181,7 +185,7 @@ def test_when_views_agree_blocks_end_at_their_owners(start: Start, happens: list
 
 
 def full_world(ids: str, count: int, copies: int) -> World:
-    """That many blocks, each where it belongs."""
+    """Return a cluster with `count` blocks, each on its owners."""
     world = World(ids)
     for number in range(count):
         world.place(block(number), copies, placement(frozenset(ids)).owners(shard_of(block(number)), copies))
@@ -192,7 +196,7 @@ STEPS_EACH = 30
 
 
 def run_a_while(world: World, members: str, chance: random.Random) -> None:
-    """Steps of all nodes in any order; one after the other hears who the members are."""
+    """Run the nodes' steps in random order, while they learn the new members one at a time."""
     for hearing in chance.sample(list(world.nodes), k=len(world.nodes)):
         world.learn(hearing, members)
         for id in chance.choices(list(world.nodes), k=STEPS_EACH):

@@ -9,7 +9,9 @@ from tests.sim.world import Node, World
 
 
 def detection_s(count: int, seed: int, refuses: bool = True) -> float:
-    """Kill one; seconds until the last of the others holds it for dead. Asserts that nobody else died."""
+    """Kill a node and return the seconds until all others consider it dead. Asserts that no other node is declared
+    dead.
+    """
     world = World(count, seed)
     nodes = world.introduce_all()
     world.run(7 + world.chance.random())
@@ -51,7 +53,7 @@ def test_a_thousand_members_find_a_killed_one_and_no_other() -> None:
 
 @pytest.mark.parametrize("count", [2, 3, 5, 10])
 def test_late_answers_bring_nobody_under_suspicion(count: int) -> None:
-    """Every member is now and then, in one of five messages, up to 2 s late: that makes no suspect."""
+    """Every member delays one message in five by up to 2 s, which must not make it suspect."""
     world = World(count, seed=count)
     for node in world.introduce_all():
         node.busy_s = lambda: world.chance.uniform(0.0, 2.0) if world.chance.random() < 0.2 else 0.0
@@ -61,7 +63,7 @@ def test_late_answers_bring_nobody_under_suspicion(count: int) -> None:
 
 @pytest.mark.parametrize("count", [2, 3, 5, 10])
 def test_members_that_stand_still_for_a_moment_die_for_nobody_and_blame_nobody(count: int) -> None:
-    """All of them stop for 1 to 2 s again and again, as under heavy load on a small machine."""
+    """All members repeatedly pause for 1 to 2 s, as under heavy load on a small machine."""
     world = World(count, seed=count)
     chance = world.chance
     watch = Node(world, 9999, 0)
@@ -242,7 +244,7 @@ def test_who_reaches_the_others_and_cannot_be_reached_stays_a_member_until_it_di
 
 
 def test_sixty_that_start_together_on_a_busy_machine_take_nobody_for_dead() -> None:
-    """For half a minute each gets round to things late, by up to a second and a half; then they agree soon."""
+    """For half a minute every node handles events up to 1.5 s late. Soon afterward all agree."""
     world = World(60, seed=43)
     nodes = list(world.nodes.values())
     for node in nodes:
@@ -258,7 +260,7 @@ def test_sixty_that_start_together_on_a_busy_machine_take_nobody_for_dead() -> N
 
 
 def test_the_whole_table_is_exchanged_now_and_then() -> None:
-    """A row that gossip has told often enough still reaches who missed it."""
+    """An update that gossip no longer retransmits still reaches the nodes that missed it."""
     world = World(6, seed=37, timing=SwimTiming(retransmit=0))
     nodes = world.introduce_all()
     world.run(1)
@@ -274,7 +276,7 @@ def test_the_whole_table_is_exchanged_now_and_then() -> None:
 
 @pytest.mark.parametrize("count", [3, 60])
 def test_a_member_short_of_cpu_is_taken_for_dead_by_nobody(count: int) -> None:
-    """It is the seed that all dial, say: it gets round to everything up to 5 s late, and the others are well."""
+    """One node, such as a seed that all others dial, handles everything up to 5 s late. The others are healthy."""
     world = World(count, seed=47)
     nodes = world.introduce_all()
     world.run(10)

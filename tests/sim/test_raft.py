@@ -1,4 +1,4 @@
-"""Drawn histories of clients, crashes, pauses and bad networks: what clients saw has an order, all tables end equal."""
+"""Raft under random crashes, pauses and network faults: client histories are linearizable and all tables converge."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from tests.sim.ledgers import Data, Node, World
 
 KEYS = "xy"
 UNCONFIRMED_S = 0.1
-"""For so long a struck keeper that comes back may take changes, until it has heard that others went on."""
+"""How long a forgotten voter that returns may accept changes before it learns that the others recovered without it."""
 FAULTS = [
     "crash", "crash", "pause", "pause", "cut", "cut", "cut", "heal", "weather", "stop", "disk", "power", "transfer",
 ]
 PATIENCE_S = 0.5
-"""Shorter than that of keepers, or nobody would write while two take themselves for the clerk. Then a client gives up,
-and nobody knows whether its write will happen.
+"""Shorter than the election timeout, or no client would write while two nodes both act as leader. After it, a client
+gives up and the outcome of its write is unknown.
 """
 
 
 @pytest.fixture(autouse=True)
 def _small_logs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A few entries fill a message and the memory, so that all that is for long logs happens."""
+    """Shrink the message and memory limits to a few entries, to exercise the code for long logs."""
     monkeypatch.setattr(log, "KEPT_BYTES", 1500)
     monkeypatch.setattr(leader, "MAX_ENTRIES", 3)
     monkeypatch.setattr(state_machine, "MAX_ENTRIES", 3)
@@ -37,22 +37,24 @@ def _small_logs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @dataclass(slots=True)
 class Request(Operation):
-    """What a client wants, and where it got it."""
+    """A client operation and its position in the log."""
 
     at: Position = Position(0, 0)  # noqa: RUF009  a tuple
-    """The entry that made it, or the last one in the table that was read."""
+    """The entry of a write, or the last applied entry of the table that was read."""
     is_proposed: bool = False
-    """Some clerk took it."""
+    """Some leader accepted the proposal."""
 
     @property
     def may_have_happened(self) -> bool:
-        """It did, or nobody knows."""
+        """Whether the operation took effect, or may have."""
         return self.kind == "read" or self.is_proposed
 
 
 class Client:
-    """Does one thing after the other, at one node. Some only read: a write at a clerk that is cut off waits, and
-    who waits does not see what that clerk still says.
+    """Sends one request at a time to one node.
+
+    Some clients only read: a write to a partitioned leader blocks, and a blocked client would miss that leader's stale
+    reads.
     """
 
     def __init__(self, world: World, node: Node, name: str, history: list[Request], only_reads: bool) -> None:
@@ -66,7 +68,7 @@ class Client:
         self._count = 0
         self._is_closed = False
         self._self = world.outside
-        """A client is no part of the node: it lives on when that crashes."""
+        """A client runs outside its node, and survives the node's crash."""
         self.next()
 
     def close(self) -> None:
@@ -106,7 +108,7 @@ class Client:
             self._world.after(0.2, self._self, lambda: self._try(one))
 
     def _try(self, one: Request) -> None:
-        """The node asks whom it takes for the clerk."""
+        """Let the node forward the request to the node that it believes to be the leader."""
         world, node = self._world, self._node
         if self._current is not one:
             return
@@ -147,7 +149,7 @@ class Client:
 
 
 class Faults:
-    """One after the other, and some at once."""
+    """Injects random faults, which may overlap."""
 
     def __init__(self, world: World, chance: random.Random, kinds: list[str] = FAULTS) -> None:
         self._world = world
@@ -193,7 +195,7 @@ class Faults:
         self._later(lambda: node.start() if node.down_since is not None and not node.is_lost else None)
 
     def burn(self) -> None:
-        """A member is lost for good, and struck some time later."""
+        """Destroy a member permanently. It is forgotten some time later."""
         left = [node for node in self._world.nodes.values() if not node.is_lost]
         node = self._chance.choice(left)
         copies = [(other.disk.synced.level, other.keeper.level) for other in left if other is not node]
@@ -204,7 +206,7 @@ class Faults:
             self._later(lambda: self._world.strike(node))
 
     def restore(self, copies: dict[str, Data], is_noticed: bool) -> None:
-        """Some nodes, or all, get their old disks back."""
+        """Restore the old disks of some or all nodes."""
         chance = self._chance
         count = chance.choice([chance.randint(1, len(copies)), len(copies) // 2 + 1])
         restored, are_others_late = chance.sample(sorted(copies), k=count), chance.random() < 0.7
@@ -220,7 +222,9 @@ class Faults:
         self._world.after(self._chance.choice([0.1, 0.5, 1.0, 4.0]), self._world.outside, what)  # type: ignore[arg-type]
 
     def _may_lose(self, node: Node) -> bool:
-        """Whoever votes by anybody's log, a majority of them still has its disk then."""
+        """Return whether a majority of every voter configuration in any log would still have its disks without this
+        one.
+        """
         ids = {other.id for other in self._world.nodes.values() if other is not node and not other.is_lost}
         for other in self._world.nodes.values():
             data = other.disk.data
@@ -231,14 +235,14 @@ class Faults:
 
 
 def is_level(world: World) -> bool:
-    """There is a clerk, and all tables are where its is."""
+    """Return whether there is a leader, and all tables have applied the same entries."""
     nodes = [node for node in world.nodes.values() if not node.is_lost]
     levels = {(node.level.position, node.level.hash) for node in nodes}
     return bool(world.leaders) and len(levels) == 1 and not any(node.level.patched for node in nodes)
 
 
 def calm_down(world: World) -> None:
-    """All faults end, and somebody becomes clerk."""
+    """End all faults and wait for a leader."""
     world.cuts.clear()
     world.loss = world.doubling = world.lateness = 0.0
     for node in world.nodes.values():
@@ -249,7 +253,7 @@ def calm_down(world: World) -> None:
 
 
 def end(world: World) -> None:
-    """All nodes become equal that are not lost."""
+    """Heal the cluster, and check that the tables of all surviving nodes become equal."""
     calm_down(world)
     assert any(is_level(world) or world.run(1) for _ in range(60)), "they do not become level"
     rows = [node.disk.data.rows for node in world.nodes.values() if not node.is_lost]
@@ -257,7 +261,7 @@ def end(world: World) -> None:
 
 
 def clients_of(world: World, history: list[Request]) -> list[Client]:
-    """A writer and a reader at each node."""
+    """Create a writer and a reader for each node."""
     return [
         Client(world, node, f"{node.name}{only_reads:d}", history, only_reads)
         for only_reads in (False, True) for node in world.nodes.values()
@@ -265,7 +269,7 @@ def clients_of(world: World, history: list[Request]) -> list[Client]:
 
 
 def live(seed: int) -> None:
-    """One history, then peace: all that clients saw has an order, and all nodes end with the same table."""
+    """Run one history of faults. It must be linearizable, and all nodes must end with the same table."""
     print("seed", seed)
     chance = random.Random(seed)
     size = chance.choice([1, 2, 3, 3, 4, 5, 5])
@@ -284,8 +288,10 @@ def live(seed: int) -> None:
 
 
 def survive(seed: int) -> int:
-    """A history in which members burn and are struck: the others go on, with all that any of them had synced. Then some
-    come back that were struck by mistake. Returns how often a majority was lost.
+    """Run a history in which members are destroyed and forgotten. Returns how often the quorum was lost.
+
+    The survivors must recover everything that any of them had synced. Then some members that were forgotten by mistake
+    return.
     """
     print("seed", seed)
     chance = random.Random(seed)
@@ -327,8 +333,9 @@ def survive(seed: int) -> int:
 
 
 def roll_back(seed: int) -> int:
-    """A history in which voters are restored from old copies. All converge on one history, and what a node had applied
-    of another one is kept. Returns how many rows were kept so.
+    """Run a history in which voters are restored from old copies. Returns the number of conflicts.
+
+    All nodes must converge on one history, and keep as conflicts what they had applied from another.
     """
     print("seed", seed)
     chance = random.Random(seed)
@@ -373,21 +380,21 @@ def test_nodes_converge_after_voters_were_rolled_back(first: int) -> None:
 
 @pytest.mark.parametrize("first", range(0, 400, 40))
 def test_what_clients_see_has_an_order_and_all_tables_end_equal(first: int) -> None:
-    """These seeds find a lease that counts from the answer, reads without one, or two votes in a term."""
+    """These seeds catch a lease that starts at the response, reads without a lease, and two votes in one term."""
     for seed in range(first, first + 40):
         live(seed)
 
 
 @pytest.mark.parametrize("first", range(0, 200, 40))
 def test_members_that_are_left_go_on_with_all_that_any_of_them_has(first: int) -> None:
-    """These seeds find survivors that do not ask each member, and struck keepers that come back and go on."""
+    """These seeds catch survivors that do not ask every member, and forgotten voters that return and carry on."""
     assert sum(map(survive, range(first, first + 40))) > 30, "most keepers are lost in most histories"
 
 
 @settings(phases=[Phase.explicit, Phase.generate])
 @given(st.integers(0, 2**32))
 def test_so_do_histories_that_nobody_has_run_before(seed: int) -> None:
-    """`make properties` draws a thousand new ones."""
+    """`make properties` runs this with a thousand new seeds."""
     live(seed)
     survive(seed)
     roll_back(seed)

@@ -1,8 +1,7 @@
-"""A cluster in one process: a virtual clock, a network that misbehaves on demand, and the driver of each
-node.
+"""Simulates SWIM in one process, with a virtual clock, a faulty network and a driver for each node.
 
-The driver does what `p2pfs/node/members/gossip.py` does with greenlets and sockets, with events on a heap. Everything
-that happens to a paused node waits, and happens at once when it goes on, as with SIGSTOP and SIGCONT.
+The driver does with events on a heap what `p2pfs/node/members/gossip.py` does with greenlets and sockets. The events of
+a paused node are held and all run when it resumes, as with SIGSTOP and SIGCONT.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ MEETINGS = 8
 
 
 class Node:
-    """One simulated node: its membership, whether its process runs, and what it saw."""
+    """A simulated node: its membership, its process state and the changes that it observed."""
 
     def __init__(self, world: World, index: int, incarnation: int) -> None:
         self.world = world
@@ -31,45 +30,43 @@ class Node:
         self.membership = Membership(me, world.timing, random.Random(world.chance.random()))
         self.is_running = True
         self.refuses = True
-        """When it does not run: connections to it are refused at once (process dead), or nothing answers
-        (host dead).
-        """
+        """While the node is down, connections are refused at once (dead process) rather than timing out (dead host)."""
         self.is_paused = False
         self.waiting: list[Callable[[], None]] = []
         self.busy_s: Callable[[], float] = lambda: 0.0
-        """How long it takes to get round to an event that the network brings."""
+        """The delay before the node handles a network event."""
         self.late_s: Callable[[], float] = lambda: 0.0
-        """By how much its next tick comes too late, for want of CPU."""
+        """How late its next tick is, for lack of CPU."""
         self.log: list[tuple[float, MemberChange]] = []
 
     def start(self) -> None:
-        """Begin to probe and tick."""
+        """Start probing and ticking."""
         self.world.after(self.world.chance.random() * 0.5, self, self._probe)
         self._tick()
         self._meet()
 
     def note(self, changes: Iterable[MemberChange]) -> None:
-        """Remember what happened, with the time."""
+        """Log membership changes with the current time."""
         self.log += [(self.world.now, change) for change in changes]
 
     def merge(self, rows: Iterable[Member], source_id: str) -> None:
-        """As the driver does on any message."""
+        """Merge received rows, as the real driver does for every message."""
         self.note(self.membership.merge(self.world.now, rows, source_id))
 
     def state_of(self, other: Node) -> str:
-        """What this node thinks of another."""
+        """Return this node's view of another node's state."""
         row = self.membership.get(other.id)
         return row.state if row else ""
 
     def when(self, other: Node, state: str, since: float = 0.0) -> float | None:
-        """When this node first held another for alive, suspect, dead or left, after `since`."""
+        """Return when this node first saw another in `state`, at or after `since`."""
         for time, change in self.log:
             if change.member.id == other.id and change.new == state and time >= since:
                 return time
         return None
 
     def join(self, seed: Node) -> None:
-        """Exchange tables with a node whose address is known, again and again until it answers."""
+        """Exchange tables with a seed, retrying until it responds."""
         def done(reply: Reply | None) -> None:
             if reply is None:
                 self.world.after(1.0, self, lambda: self.join(seed))
@@ -79,12 +76,12 @@ class Node:
         self.world.call(self, seed, lambda: seed.sync(body), 2.0, done)
 
     def sync(self, body: Reply) -> Reply:
-        """Answer MEMBERS."""
+        """Handle MEMBERS."""
         self.merge([body[0], *body[1]], body[0].id)
         return self.membership.me, self.membership.snapshot()
 
     def pinged(self, body: Reply) -> Reply:
-        """Answer PING."""
+        """Handle PING."""
         self.merge([body[0], *body[1]], body[0].id)
         return self.membership.me, self.membership.updates(NEWS_ROWS, body[0].id)
 
@@ -153,7 +150,7 @@ class Node:
             self._ask(self.world.nodes[helper.id], target, helped)
 
     def _ask(self, helper: Node, target: Node, done: Callable[[bool | None], None]) -> None:
-        """PINGREQ: True reached, False not, None when the helper itself is silent."""
+        """Send PINGREQ. `done` gets whether the target was reached, or None if the helper does not respond."""
         if self.world.is_closed(self, helper):
             done(False)
             return
@@ -189,7 +186,7 @@ class World:
         self.duplication = 0.0
         self.delay_s: Callable[[], float] = lambda: 0.0005
         self.is_closed: Callable[[Node, Node], bool] = lambda caller, callee: False
-        """The one cannot connect to the other, though answers get through: a firewall."""
+        """A firewall: the caller cannot connect to the callee, although responses get through."""
         self.is_cut: Callable[[Node, Node], bool] = lambda a, b: False
         self._events: list[tuple[float, int, Node, Callable[[], None]]] = []
         self._serial = count()
@@ -198,13 +195,13 @@ class World:
             self.add()
 
     def add(self) -> Node:
-        """One more node, which knows nobody yet and does nothing yet."""
+        """Add a node that knows no members and is not started."""
         node = Node(self, len(self.nodes), int(self.now * 1000))
         self.nodes[node.id] = node
         return node
 
     def introduce_all(self) -> list[Node]:
-        """Every node knows every other, and works."""
+        """Introduce all nodes to each other, and start them."""
         nodes = list(self.nodes.values())
         rows = [node.membership.me for node in nodes]
         for node in nodes:
@@ -213,11 +210,11 @@ class World:
         return nodes
 
     def after(self, delay_s: float, node: Node, what: Callable[[], None]) -> None:
-        """Let something happen at a node, later."""
+        """Schedule an event at a node."""
         heapq.heappush(self._events, (self.now + delay_s, next(self._serial), node, what))
 
     def deliver(self, sender: Node, receiver: Node, what: Callable[[], None]) -> None:
-        """A message: it may be lost, late or doubled."""
+        """Deliver a message, which may be lost, delayed or duplicated."""
         for _ in range(2 if self.chance.random() < self.duplication else 1):
             if self.is_cut(sender, receiver) or self.chance.random() < self.loss:
                 continue
@@ -227,9 +224,9 @@ class World:
         self, caller: Node, callee: Node, handle: Callable[[], Reply], timeout_s: float,
         done: Callable[[Reply | None], None],
     ) -> None:
-        """Request and answer; `done` is called once, and an answer after its time is lost.
+        """Send a request. `done` is called exactly once, and a response after the timeout is dropped.
 
-        A dead process refuses at once, a dead host is silent.
+        A dead process refuses at once, while a dead host does not respond.
         """
         is_over: list[bool] = []
 
@@ -249,7 +246,7 @@ class World:
         self.after(timeout_s, caller, lambda: finish(None))
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance the clock, running the events that are due."""
         end = self.now + seconds
         while self._events and self._events[0][0] <= end:
             self.now, _, node, what = heapq.heappop(self._events)
@@ -262,32 +259,32 @@ class World:
         self.now = end
 
     def kill(self, node: Node, refuses: bool = True) -> None:
-        """SIGKILL, or (not refuses) the whole host goes."""
+        """Kill the process, or the whole host if `refuses` is false."""
         node.is_running, node.refuses = False, refuses
 
     def pause(self, node: Node) -> None:
-        """SIGSTOP."""
+        """Pause the node, like SIGSTOP."""
         node.is_paused = True
 
     def resume(self, node: Node) -> None:
-        """SIGCONT: everything that waited happens now."""
+        """Resume the node, like SIGCONT, and run its held events."""
         node.is_paused = False
         waiting, node.waiting = node.waiting, []
         for what in waiting:
             self.after(0.0, node, what)
 
     def restart(self, node: Node) -> Node:
-        """The same identity in a new process, which knows nobody."""
+        """Return a new process with the same identity, which knows no members."""
         index = int(node.id[1:])
         again = Node(self, index, int(self.now * 1000))
         self.nodes[node.id] = again
         return again
 
     def states(self, of: Node) -> set[str]:
-        """What the other running nodes think of one."""
+        """Return the states in which the other running nodes see this one."""
         return {node.state_of(of) for node in self.nodes.values() if node.is_running and node.id != of.id}
 
     def deaths(self) -> list[tuple[float, str, str]]:
-        """Every time some node declared another dead: when, who, whom."""
+        """Return the time, observer and target of every declaration of death."""
         return [(t, node.id, change.member.id) for node in self.nodes.values()
                 for t, change in node.log if change.new == "dead" and change.old != "dead"]

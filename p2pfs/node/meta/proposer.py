@@ -164,7 +164,8 @@ class Proposer:
         try:
             return call_while(self._raft_node.group, is_wanted, lambda: leader.call("ledger", ask))
         except Abandoned:
-            if time.monotonic() > begin + SILENT_S:  # or the same request would wait for it again, for its blocks
+            # Otherwise the same request would wait for this peer again when it transfers blocks.
+            if time.monotonic() > begin + SILENT_S:
                 leader.avoid("did not answer as the Raft leader")
             raise
 

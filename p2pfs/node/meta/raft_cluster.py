@@ -49,7 +49,7 @@ class RaftCluster:
         self._lock = green.Semaphore(1)
         self._wake = green.Event()
         self._copies: dict[str, str] = {}
-        """The ledger id that each member last reported. Voters need not report it: see `_copy_of`."""
+        """The Raft id that each member last reported. Voters need not report it: see `_copy_of`."""
         self._copies_changed = green.Event()
         self._voters = raft_node.keeper.voters
         """The voters at the last review."""
@@ -202,7 +202,7 @@ class RaftCluster:
         ]
 
     def _copy_of(self, member: str) -> str:
-        """Return the id of a member's ledger, or an empty string if none is known."""
+        """Return a member's Raft id, or an empty string if none is known."""
         if member == self._raft_node.cluster.id:
             return self._raft_node.id
         votes = (keeper for keeper in self._raft_node.keeper.voters if member_of(keeper) == member)

@@ -1,4 +1,4 @@
-"""Catalogs of several nodes that compare with each other under a virtual clock: splits, tombstones, long absence."""
+"""Catalog replication and anti-entropy under a virtual clock: network partitions, tombstones and long absences."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ ROOTS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(4)]
 
 
 class Parts:
-    """A streaming answer."""
+    """A streamed response."""
 
     def __init__(self, parts: list[bytes], result: bytes) -> None:
         self._parts = parts
@@ -50,10 +50,10 @@ class Parts:
 
 
 class Wires:
-    """What a connection to a node would answer."""
+    """A fake connection that calls the other node's catalog directly."""
 
     sent = 0
-    """Records that were asked for, by all."""
+    """Total number of records sent in BUCKET responses, by all connections."""
 
     def __init__(self, anti_entropy: AntiEntropy) -> None:
         self._anti_entropy = anti_entropy
@@ -83,7 +83,7 @@ class Wires:
 
 
 class View:
-    """The cluster as one node of the world sees it; also the peers that it gets from it."""
+    """The cluster as one node sees it."""
 
     membership = SimpleNamespace(me=SimpleNamespace(fault=""))
     knows_nobody = False
@@ -115,7 +115,7 @@ class View:
 
 
 class Link:
-    """A peer."""
+    """A fake peer."""
 
     def __init__(self, world: World, member: Member) -> None:
         self._world = world
@@ -132,7 +132,7 @@ class Link:
 
 
 class World:
-    """Some nodes, all on one side of a network that can be cut in two."""
+    """Several nodes on a network that can be partitioned in two. It starts out connected."""
 
     def __init__(self, folder: Path, size: int) -> None:
         self.folder = folder
@@ -163,30 +163,30 @@ class World:
         self.now_ms += int(days * DAY_S * 1000)
 
     def cut(self, *ids: str) -> None:
-        """These on one side, the others on the other; none: one network again."""
+        """Partition these nodes from the others. Without arguments, heal the partition."""
         self.side = {id: int(id in ids) for id in self.nodes}
 
     def write(self, id: str, number: int, *, removed: bool = False) -> Pin:
-        """A pin made at a node, pushed to those that it can reach."""
+        """Write a pin at a node, which pushes it to the nodes that it can reach."""
         node = self.nodes[id]
         pin = Pin(ROOTS[number], "", 1, None, 1, 1, 1, node.stamp(), id, removed)
         node.publish([pin])
         return node.catalog.record(pin.key) or pin
 
     def compare(self, *pairs: str) -> None:
-        """`"n0 n1"`: n0 compares with n1."""
+        """Sync each pair; "n0 n1" means that n0 syncs with n1."""
         for pair in pairs:
             one, other = pair.split()
             self.anti_entropy[one].compare(cast(Any, Link(self, Member(other, other, ()))))
 
     def level(self) -> None:
-        """Everybody compares with everybody, twice: what one learned last reaches those that it met first."""
+        """Sync every node with every other, twice, so that what a node learned last reaches its first partners."""
         for _ in range(2):
             for each in self.anti_entropy.values():
                 each.compare_all()
 
     def chat(self) -> None:
-        """Everybody compares with everybody that it reaches, one pair after the other, as time goes by."""
+        """Sync all connected pairs one after another, advancing the clock between them."""
         for other, one in itertools.permutations(self.nodes, 2):
             self.pass_days(0.001)
             if self.side[one] == self.side[other]:
@@ -357,7 +357,7 @@ def test_tombstones_go_when_all_know_them_and_are_old(world: World) -> None:
 
 
 def absence(world: World) -> None:
-    """n2 is away for longer than tombstones live, struck meanwhile; one pin was removed, one it stored by itself."""
+    """Make n2 absent and forgotten for longer than the tombstone lifetime. One pin is removed, and n2 stores one."""
     world.write("n0", 0)
     world.write("n0", 1)
     world.pass_days(1)
@@ -440,7 +440,7 @@ def test_a_whole_cluster_that_was_off_for_longer_loses_nothing(world: World) -> 
 
 @pytest.mark.parametrize("restarted", [False, True])
 def test_a_cluster_whose_clocks_were_all_ahead_for_a_while_loses_no_pin(world: World, restarted: bool) -> None:
-    """They compared and let go of tombstones by a time that is still to come; then n0 misses a pin."""
+    """The nodes sync and purge tombstones at a time that is still in the future. Then n0 misses a pin."""
     world.write("n0", 0)
     world.write("n0", 0, removed=True)
     world.pass_days(365)
@@ -484,7 +484,7 @@ def test_a_database_that_breaks_while_the_node_runs_is_begun_anew_from_journal_a
 
 
 def store(world: World, id: str, quorum: int, pin: Pin | None = None) -> None:
-    """The pin of a store at a node, whose blocks are all there."""
+    """Create the pin of a store whose blocks are already written."""
     node = world.nodes[id]
     pin = pin or Pin(ROOTS[0], "", 1, None, 1, 1, 1, node.stamp(), id)
     cluster = SimpleNamespace(names=", ".join, is_draining=id in world.draining)
@@ -498,7 +498,7 @@ def store(world: World, id: str, quorum: int, pin: Pin | None = None) -> None:
 def test_a_store_that_fails_takes_no_pin_away_that_was_acknowledged_elsewhere(
     world: World, monkeypatch: pytest.MonkeyPatch, when: str
 ) -> None:
-    """The same content under the same name: n0 is cut off and has never heard of what the others keep."""
+    """The same content is stored under the same name, while n0 is partitioned and unaware of the others' pin."""
     node = world.nodes["n0"]
     publish = node.publish
 
@@ -553,7 +553,7 @@ def test_a_store_that_fails_where_some_took_its_pin_names_them_and_leaves_it_the
 def test_what_is_stored_after_it_was_removed_by_a_clock_that_is_ahead_stays(
     world: World, monkeypatch: pytest.MonkeyPatch, late: bool
 ) -> None:
-    """n1 removed it while n0 was away, and n0 stores it again before the two have compared their catalogs."""
+    """n1 removes the pin while n0 is partitioned, and n0 stores it again before the two have synced."""
     world.write("n0", 0)
     world.cut("n0")
     world.now_ms += 5000
@@ -575,14 +575,14 @@ def test_what_is_stored_after_it_was_removed_by_a_clock_that_is_ahead_stays(
     monkeypatch.setattr(world.nodes["n0"], "merge", merge_and_tell)
     world.cut()
     if late:
-        world.restart_empty("n2")  # it has not heard of it either, and makes the quorum before n1 has answered
+        world.restart_empty("n2")  # n2 has no tombstone either, and completes the quorum before n1 responds
     store(world, "n0", 2)
     world.level()
     assert [world.live(id) for id in world.nodes] == [{0}] * 3
 
 
 def test_a_pin_whose_copies_took_long_is_not_taken_for_one_that_was_removed(world: World) -> None:
-    """n1 saw what n0 had after the pin was thought of, and before it was made; then the others were struck there."""
+    """n1 syncs with n0 after the pin was stamped but before it is published. Then n1 forgets the other nodes."""
     node = world.nodes["n0"]
     early = Pin(ROOTS[0], "", 1, None, 1, 1, 1, node.stamp(), "n0")
     world.write("n1", 1)
@@ -687,7 +687,7 @@ def test_a_newcomer_does_not_take_back_what_was_removed_while_a_stranger_to_it_w
 
 
 def newcomer(world: World, first: str) -> list[set[int]]:
-    """n1 joins while n2 is away, and is the first whom n2 meets when it comes back; what is live everywhere then."""
+    """n1 joins while n2 is absent, and is the first node that n2 syncs with. Returns each node's live pins."""
     for number in range(3):
         world.restart_empty(f"n{number}")
     world.cut("n1")
@@ -710,7 +710,7 @@ def newcomer(world: World, first: str) -> list[set[int]]:
 
 
 def test_what_came_from_a_node_that_was_never_in_contact_is_not_lost(tmp_path: Path) -> None:
-    """n3 was alone when it wrote, before n0 and n2 were equal; n2 has it from there, and n0 never saw it."""
+    """n3 writes while isolated, before n0 and n2 sync. Later n2 gets the pin from n3, and n0 has never seen it."""
     world = World(tmp_path, 4)
     world.cut("n3")
     world.write("n3", 0)
@@ -750,9 +750,9 @@ STRIKES = st.lists(
 def test_whoever_is_struck_and_comes_back_no_pin_is_lost(
     tmp_path_factory: pytest.TempPathFactory, steps: list[tuple[Any, ...]]
 ) -> None:
-    """What was removed may come back, of those that were struck while others purge; what is wanted stays.
+    """Live pins survive, although removed pins may reappear from members that were forgotten during a purge.
 
-    Clocks go ahead for a while, all of them, with nobody writing; then they are right again.
+    All clocks may also run ahead for a while, with no writes, and then be corrected.
     """
     world = World(tmp_path_factory.mktemp("world"), 4)
     try:
@@ -767,7 +767,7 @@ def test_whoever_is_struck_and_comes_back_no_pin_is_lost(
 
 
 def play(world: World, steps: list[tuple[Any, ...]]) -> dict[Key, Pin]:
-    """What was written last under each key."""
+    """Run the steps, and return the latest record written for each key."""
     latest: dict[Key, Pin] = {}
     for verb, *args in steps:
         if verb == "write":
@@ -793,7 +793,7 @@ def play(world: World, steps: list[tuple[Any, ...]]) -> dict[Key, Pin]:
 
 
 def purge_all(world: World) -> None:
-    """Each half of the network has struck the other one."""
+    """Purge on every node, with each side of the partition having forgotten the other."""
     for id, each in world.anti_entropy.items():
         world.forgotten = {other for other in world.nodes if world.side[other] != world.side[id]}
         each.purge(LIFE_S)
@@ -835,7 +835,7 @@ def test_a_node_whose_stamps_are_far_ahead_of_its_clock_says_so_and_acknowledges
     assert world.live("n0") == {0}
 
 
-# --- a catalog that is full, and members that send too much ------------------------------------------
+# --- full catalogs, and members that send too much ---------------------------------------------------
 
 def some(count: int, start: int = 0, **fields: Any) -> list[Pin]:
     return [
@@ -983,7 +983,7 @@ def test_a_record_that_nobody_could_read_is_kept_from_all_catalogs(world: World,
 
 @pytest.mark.parametrize("removed", [False, True])
 def test_a_record_of_tomorrow_does_not_stand_above_what_a_user_does_today(world: World, removed: bool) -> None:
-    """Within the day that is tolerated; and no node's clock follows so far that another one refuses its stamps."""
+    """The record is within the tolerated day. No clock follows it so far that other nodes reject its stamps."""
     one = world.nodes["n0"]
     ahead = hlc.stamp_of(world.now_ms + hlc.MAX_AHEAD_MS - 1)
     one.merge(some(1, stamp=ahead, removed=removed))

@@ -23,7 +23,7 @@ DAY_S = 24 * 3600
 
 
 class Machine:
-    """In place of the module `time`."""
+    """Replaces the module `time`."""
 
     def __init__(self) -> None:
         self.wall_s, self.monotonic_s = 4_000_000_000.0, 5.0

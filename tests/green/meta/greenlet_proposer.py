@@ -1,4 +1,4 @@
-"""The clerk decides one batch after the other, also when nobody knows yet what became of the one before."""
+"""The leader commits batches serially, even while the outcome of the previous batch is unknown."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PLACE = RowKey("object", "bucket", "key")
 
 
 class Clerk:
-    """Of two keepers, the other of which does not answer: what it proposes is not through."""
+    """The leader of two voters. The other one does not respond, so proposals are never committed."""
 
     term, is_leader, level = 1, True, AppliedState(seq=1, term=1)
 

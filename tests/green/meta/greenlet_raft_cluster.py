@@ -1,4 +1,4 @@
-"""Who is a keeper: a clerk that is new in office counts on those that vote, though they never asked it for news."""
+"""Voter selection and lost voters. A new leader relies on existing voters even if they never sent it LEARN."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VOTERS = ("a/1", "b/1", "c/1")
 
 
 def raft_cluster_of(*members: str, voters: tuple[str, ...] = VOTERS, struck: str = "", away: str = "") -> RaftCluster:
-    """As node a sees it."""
+    """Return node a's `RaftCluster`. `struck` names the forgotten members, and `away` the dead ones."""
     rows = [Member(id, f"node-{id}", ("127.0.0.1:9",), "dead" if id in away else "alive", 1) for id in members]
     known = [SimpleNamespace(member=row, state_since=time.monotonic()) for row in rows]
     table = {row.id: row for row in rows} | {id: SimpleNamespace(state="left", is_reachable=False) for id in struck}

@@ -1,4 +1,4 @@
-"""Names for completion, which have to fit into one answer."""
+"""The names offered for shell completion must fit in one response."""
 
 from __future__ import annotations
 

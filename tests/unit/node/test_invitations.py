@@ -1,4 +1,4 @@
-"""The invitations of a node: until when, how often, over a restart, and what is on the disk meanwhile."""
+"""A node's invitations: expiry, single use, restarts, and their files on disk."""
 
 from __future__ import annotations
 

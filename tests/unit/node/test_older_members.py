@@ -1,4 +1,4 @@
-"""What is not given to members of an older version."""
+"""Blocks with a hash function that an older member does not support are refused."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BLOCK = CID(RAW, multihash(SHA2_512, b"x"))
 
 
 def services(*answers: list[bool] | errors.P2pfsError) -> Any:
-    """A cluster whose members answer HAVE so."""
+    """Return services for a cluster whose members give these responses to HAVE."""
     def peer(answer: list[bool] | errors.P2pfsError) -> Any:
         def have(mode: str, cids: list[CID]) -> list[bool]:
             assert (mode, cids) == ("check", [BLOCK])

@@ -1,4 +1,4 @@
-"""A node's key and own secret are never taken for other ones because their files are damaged."""
+"""Damaged files never cause a node to silently use a different key or secret."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nodes write the rows that the S3 door writes, whatever a bucket does with versions."""
+"""A node writes the same rows as the S3 gateway in every versioning mode, and concurrent version changes are safe."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ KEYS = ["a", "a/b"]
 
 
 class Table:
-    """A ledger in memory, as the door asks for it."""
+    """An in-memory ledger with the interface that the gateway uses."""
 
     def __init__(self) -> None:
         self.found: dict[RowKey, Row] = {}
         self.read = 0
-        """Rows that were asked for."""
+        """Number of rows returned by scans."""
         self._seqs = count(1)
         self.rival: Callable[[], object] | None = None
-        """Comes before the next change."""
+        """A concurrent operation to run before the next change."""
         self.early_rival: Callable[[], object] | None = None
-        """Comes before an older version is looked for."""
+        """A concurrent operation to run before the next lookup of an older version."""
 
     def stamp_ms(self) -> int:
         return 1000
@@ -180,7 +180,7 @@ def test_names_of_objects() -> None:
     (3, 2, 1), (2, 3, 1), (3, 1, 2), (2, 1, 3), (4, 3, 2), (4, 2, 3), (3, 4, 2), (2, 4, 3),
 ])
 def test_two_who_remove_versions_at_once(mine: int, other: int, left: int) -> None:
-    """Version 4 is a mark where it is asked for."""
+    """Version 4 is a delete marker, created only in the cases that use it."""
     table = Table()
     table.write([(RowKey(BUCKET, "", NAME), json.dumps({"at": 1, "versioning": "Enabled"}))])
     backend = Backend(cast(NodeClient, table))

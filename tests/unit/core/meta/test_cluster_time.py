@@ -1,4 +1,4 @@
-"""Which time is confirmed, under virtual clocks."""
+"""The rules for confirming the cluster time, under virtual clocks."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ START = 20_000 * DAY
 
 
 class Member:
-    """Node `a`. Clocks are given by how far they are ahead of the true time."""
+    """Node a. Each clock is given as its offset from the true time."""
 
     def __init__(self, members: int) -> None:
         self.members, self.true, self.uptime, self.ahead = members, START, 0, 0
         self.time = ClusterTime("a", Checkpoint(START))
 
     def poll(self, own: int = 0, after: int = 1000, **peers: int) -> int | None:
-        """How far the confirmed time is ahead of the true one."""
+        """Run one polling round, and return the confirmed time's offset from the true time, or None."""
         self.true, self.uptime, self.ahead = self.true + after, self.uptime + after, own
         offsets = {name: self.true + ahead - self.uptime for name, ahead in peers.items()}
         self.time.observe(self.uptime, self.true + own, offsets, self.members)

@@ -1,4 +1,4 @@
-"""Changes of the ledger: done as a whole or not at all, and only while what their writer saw still holds."""
+"""Ledger transactions are atomic, and apply only if their preconditions hold."""
 
 import json
 

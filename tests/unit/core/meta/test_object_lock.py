@@ -1,4 +1,4 @@
-"""A locked version stays."""
+"""Object Lock rules: default retention, deletion of locked versions, and changes of retention."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pins: the total order, the wire form, digests."""
+"""Pins: merge order, wire format, digests and tombstone lifetime."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def test_names_of_many_scripts_are_names() -> None:
 
 
 def test_digests_and_buckets_never_change_silently() -> None:
-    """A change here makes every node of a mixed cluster compare its whole catalog for ever."""
+    """A change here would make the nodes of a mixed-version cluster compare their whole catalogs forever."""
     assert GOOD.to_bytes() == (
         b'{"blocks":1,"cid":"bafkreidlq2zhh7zu7tqz224aj37vup2xi6w2j2vcf4outqa6klo3pb23jm",'
         b'"created":1790000000,"name":"backup/today.tar","origin":"node","removed":false,"replicas":3,'

@@ -1,4 +1,4 @@
-"""Leader, voters and lag from what nodes report, and when a voter may be stopped."""
+"""Deriving leader, voters and lag from the nodes' reports, and deciding whether a voter may be stopped."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from p2pfs.core.raft.status import RaftStatus
 
 
 def view(members: str, voters: str, **differing: LedgerReport | None) -> LedgerView | None:
-    """`a` leads and all are at index 10, except the `differing`. None: it does not answer."""
+    """Return a view in which a leads and all nodes are at index 10, except `differing`, where None means no response.
+    """
     reports = {id: LedgerReport(RaftStatus("a", tuple(voters), 2, 10, id in voters)) for id in members} | differing
     return ledger_view({id: id.upper() for id in members}, {id: it for id, it in reports.items() if it is not None})
 

@@ -1,4 +1,4 @@
-"""What one keeper promises, message by message: the rare cases that the histories of tests/sim seldom meet."""
+"""One Raft node, message by message: the rare cases that the simulations in tests/sim seldom reach."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def keeper(saved: Saved, now_s: float = 0.0) -> Raft:
 
 
 def leader(saved: Saved = Saved(level=VOTERS)) -> Raft:  # noqa: B008
-    """`A`, which B voted for; its clock is at 10 s."""
+    """Return node A, elected with B's vote, with its clock at 10 s."""
     one = keeper(saved)
     one.tick(10.0)
     one.receive(10.0, B, VoteResponse(saved.term + 1, True, is_trial=True))
@@ -143,10 +143,10 @@ def test_a_leader_that_stops_names_an_heir_whom_the_others_follow_at_once() -> N
     assert votes(other.receive(10.1, C, RequestVote(2, Position(0, 0), is_bidden=True))) == [True]
 
 
-# --- what is committed, and who may say so -----------------------------------------------------------
+# --- commitment and leases ---------------------------------------------------------------------------
 
 def test_entries_of_older_terms_are_committed_by_one_of_this_term_only() -> None:
-    """Figure 3.7 of the dissertation: a majority has the old entry, and another clerk could still replace it."""
+    """Figure 3.7 of the dissertation: a majority has the old entry, but another leader could still overwrite it."""
     one = leader(Saved(term=2, level=VOTERS, entries=(LogEntry(1, 2, b"old"),)))
     assert not answer(one, B, 1).apply
     assert [entry.seq for entry in answer(one, B, 2).apply] == [1, 2]
@@ -192,7 +192,7 @@ def test_steps_that_wait_become_one() -> None:
     )
 
 
-# --- pages -------------------------------------------------------------------------------------------
+# --- snapshots ---------------------------------------------------------------------------------------
 
 def test_a_table_is_whole_when_pages_reach_what_any_sender_had() -> None:
     one = keeper(Saved(level=VOTERS))
@@ -214,7 +214,7 @@ def test_acknowledged_entries_beyond_a_page_stay_if_they_go_on_from_it(term: int
     assert one._log.last.seq == kept
 
 
-# --- who votes ---------------------------------------------------------------------------------------
+# --- voter changes -----------------------------------------------------------------------------------
 
 def test_a_new_keeper_votes_once_it_is_level_and_the_change_before_is_settled() -> None:
     one = leader()
@@ -257,10 +257,10 @@ def test_keepers_are_chosen_by_number_zone_and_need() -> None:
     assert next_voters((A, B, C), alone) == (A, B, C), "nobody is there instead"
 
 
-# --- the beginning -----------------------------------------------------------------------------------
+# --- bootstrap ---------------------------------------------------------------------------------------
 
 def test_two_founders_never_both_begin() -> None:
-    """Whatever the order: each knows itself and `m` only, and has to ask the other before it is free."""
+    """Each founder initially knows only itself and m. In every order, at most one of them may finish."""
     for order in set(itertools.permutations(["f", "g"] * 3)):
         parts = {name: Bootstrap(name) for name in "fgm"}
         known: dict[str, set[str]] = {"f": {"m"}, "g": {"m"}, "m": set()}
@@ -285,10 +285,10 @@ def test_a_founder_whom_all_promise_begins() -> None:
     assert not one.to_ask and not other.begin(1.0, []) and other.begin(31.0, [])
 
 
-# --- when most keepers are gone for good -------------------------------------------------------------
+# --- recovery from a lost quorum ---------------------------------------------------------------------
 
 def survivor(saved: Saved, *others: str, lost: tuple[str, ...] = (B, C)) -> Raft:
-    """`A`, whose other keepers are struck."""
+    """Return node A, whose fellow voters in `lost` were forgotten."""
     one = keeper(saved)
     one.lost, one.others, one.is_complete = frozenset(lost), frozenset(others), True
     return one

@@ -1,4 +1,4 @@
-"""What buckets hold is kept as pins are."""
+"""Bucket objects are garbage collection roots, like pins."""
 
 from __future__ import annotations
 

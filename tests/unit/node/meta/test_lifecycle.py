@@ -1,4 +1,4 @@
-"""What is due leaves its bucket, and nothing else does."""
+"""Lifecycle rules remove expired objects, versions and uploads, and nothing else."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RULE = {"id": "r", "prefix": "tmp/", "is_enabled": True, "expire_days": 30, "abo
 
 
 class Site:
-    """A ledger whose changes are made at once."""
+    """Stands in for both the Raft node and the proposer, and applies changes immediately."""
 
     def __init__(self, path: Path) -> None:
         prepare_data_dir(path.parent)
@@ -45,7 +45,7 @@ class Site:
         return seq
 
     def put(self, kind: str, key: str, days: int, version: int = 0, **value: Any) -> None:
-        """As it was written that many days ago."""
+        """Write a row that is `days` old."""
         at = NOW - days * DAY_MS
         text = json.dumps({"at": at, "id": at * 1000, "cid": f"{kind}{key}", **value})
         self.change(Change(((RowKey(kind, "" if kind == "bucket" else "b", key, version), text),)))
@@ -102,7 +102,7 @@ def test_old_versions_go_some_time_after_they_were_followed(site: Site, kept: in
     rule = {"id": "r", "prefix": "tmp/", "is_enabled": True, "old_days": 30, "old_kept": kept}
     site.put("bucket", "b", 99, lifecycle=[rule], versioning="Enabled")
     site.put("object", "tmp/a", 5)
-    for days in (10, 40, 50, 60):  # that of 40 days was followed 10 days ago, and so on
+    for days in (10, 40, 50, 60):  # the 40-day version became noncurrent 10 days ago, and so on
         site.put("version", "tmp/a", days, -(NOW - days * DAY_MS))
         site.put("version", "kept", days, -(NOW - days * DAY_MS))
     site.expiring.expire()
@@ -136,7 +136,7 @@ def test_uploads_that_nobody_ends_go_with_their_parts(site: Site) -> None:
     for number, (key, days) in enumerate((("tmp/a", 3), ("tmp/b", 1), ("c", 6), ("d", 8)), 1):
         site.put("upload", key, days, number)
         site.put("part", f"{number:014x}", days, 1)
-    site.put("part", f"{9:014x}", 0, 1)  # of an upload that begins just now
+    site.put("part", f"{9:014x}", 0, 1)  # belongs to an upload that is just starting
     site.expiring.expire()
     assert site.left("upload") == ["c", "tmp/b"], "the bucket's rule, or else a week"
     assert site.left("part") == [f"{number:014x}" for number in (2, 3, 9)]

@@ -1,4 +1,4 @@
-"""What a node has seen of the catalogs of others: learned, told, kept."""
+"""How a node learns, reports and saves its anti-entropy watermarks."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def test_notes_that_were_read_before_a_catalog_was_begun_anew_are_not_taken_for_
         found = run(*job)
         catalog.remember(f"{COMPARED}a", "0")
         catalog.quarantined = Path("quarantine/catalog.sqlite.1")
-        made.forget()  # by another greenlet, before this one goes on
+        made.forget()  # as if by another greenlet, before this one resumes
         return found
 
     assert made.direct_ms("a") == 0

@@ -1,4 +1,4 @@
-"""What is missing: counted right, fetched once, and not asked for in vain."""
+"""The resync queue counts missing blocks correctly, hands each out once, and defers those that failed."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def in_part(part: int, number: int = 0) -> Live:
 
 
 def compare(work: ResyncQueue, missing: list[Live]) -> None:
-    """What a comparison of all parts does."""
+    """Update the queue as a comparison of all partitions does."""
     by_part: dict[int, list[Live]] = {}
     for one in missing:
         by_part.setdefault(part_of(one.block), []).append(Live(*one))
@@ -106,7 +106,7 @@ def compare(work: ResyncQueue, missing: list[Live]) -> None:
 
 
 def handed_out(work: ResyncQueue, why: str, most: int) -> Iterator[Live]:
-    """What is tried in vain between two comparisons."""
+    """Yield the blocks that are tried without success between two comparisons."""
     for _ in range(most):
         taken = work.take()
         if taken is None:
@@ -121,7 +121,7 @@ def handed_out(work: ResyncQueue, why: str, most: int) -> Iterator[Live]:
 def test_what_cannot_be_had_keeps_nothing_else_from_being_tried(
     monkeypatch: pytest.MonkeyPatch, parts: list[int], most: int, why: str
 ) -> None:
-    """`most`: blocks that can be tried until the next comparison, which comes soon."""
+    """Only `most` blocks can be tried before the next comparison."""
     monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 3)
     work = ResyncQueue()
     missing = [in_part(part, number) for number, part in enumerate(parts)]

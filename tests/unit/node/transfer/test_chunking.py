@@ -1,4 +1,4 @@
-"""Cutting a file that is open."""
+"""Chunking a file that is passed as an open descriptor."""
 
 from __future__ import annotations
 
