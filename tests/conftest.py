@@ -1,6 +1,7 @@
-"""For all tests: hypothesis does not time examples. A busy machine is no bug; what hangs meets pytest's timeout.
+"""Configuration for all tests.
 
-Its examples are the same in each run, so that a change is judged by what it changes; `make properties` seeks new ones.
+Hypothesis has no deadline, since a busy machine is not a bug and pytest's timeout catches hangs. Its examples are
+deterministic, so a failure is due to the change under test; `make properties` searches for new ones.
 """
 
 from __future__ import annotations
@@ -20,25 +21,25 @@ settings.register_profile(
 settings.register_profile("seek", settings.get_profile("p2pfs"), derandomize=False, max_examples=1000)
 settings.load_profile("p2pfs")
 
-# A script's `make test &` runs without SIGINT, and so would the commands here that are to be interrupted by it.
+# `make test &` in a script runs with SIGINT ignored. Subprocesses that the tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# Images of containers set it. Then each process of the tests, and there are many, would compile all of p2pfs anew.
+# Container images set this variable. Each of the many test subprocesses would then recompile all of p2pfs.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-# Where gets remember what they verified: not with what the developer got.
+# Keep the cache of verified downloads separate from the developer's own.
 os.environ["XDG_CACHE_HOME"] = tempfile.mkdtemp(prefix="p2pfs-tests-cache-")
 
 LONGEST = 50
-"""Bytes of the path of all tests' folders that leave room for `/popen-gw0/NAME-OF-TEST/control.sock` in 107."""
+"""The longest base directory, in bytes, that leaves space for `/popen-gw0/NAME-OF-TEST/control.sock` within 107."""
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Say once what many tests would fail of, each in its way."""
+    """Exit with one clear message if the base directory is too long for sockets, instead of failing many tests."""
     if hasattr(config, "workerinput") or "PYTEST_CURRENT_TEST" in os.environ:
-        return  # a part of a run, or a run within a test: in a folder that was looked at
+        return  # an xdist worker or a nested run, whose base directory was already checked
     default = f"{tempfile.gettempdir()}/pytest-of-{os.environ.get('USER', 'unknown')}/pytest-99"
     base = os.path.abspath(config.option.basetemp or default)
     if len(os.fsencode(base)) > LONGEST:
@@ -46,13 +47,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Those that run a whole folder come first: begun last, one of them would keep everybody waiting for a minute."""
+    """Run the tests that rerun a whole directory first. Started last, one would delay the end of the run by a minute.
+    """
     items.sort(key=lambda item: "on_greenlets" not in item.nodeid)
 
 
 @pytest.fixture
 def key_file(tmp_path: Path) -> Path:
-    """A key file for encrypted content, as its owner has it."""
+    """A key file for encrypted content, readable only by its owner."""
     path = tmp_path / "key"
     path.write_bytes(os.urandom(32))
     path.chmod(0o600)

@@ -1,6 +1,6 @@
 """Tasks, connected streams, certificates and servers for the tests of p2pfs/net.
 
-The same tests run on plain threads and, in a process that is patched, on greenlets (tests/wire/test_on_greenlets.py).
+The same tests run on plain threads and, in a monkey-patched process, on greenlets (tests/wire/test_on_greenlets.py).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SHORT = Limits(
 
 
 class Task:
-    """A thread or a greenlet, and what came of it."""
+    """A thread or greenlet, and its result."""
 
     def __init__(self, fn: Callable[..., Any], *args: Any) -> None:
         self._outcome: queue.SimpleQueue[tuple[Any, BaseException | None]] = queue.SimpleQueue()
@@ -52,7 +52,7 @@ class Task:
             self._outcome.put((None, error))
 
     def result(self) -> Any:
-        """What the function returned; raises what it raised."""
+        """Wait for the function and return its result, or re-raise its exception."""
         if IS_GREEN:
             self._greenlet.join(JOIN_S)
         else:
@@ -71,7 +71,7 @@ semaphore: Callable[[int], Any] = gevent.lock.BoundedSemaphore if IS_GREEN else 
 
 
 class Signal:
-    """Something that one task waits for and another one tells."""
+    """An event that one task waits for and another sets."""
 
     def __init__(self) -> None:
         self._semaphore = semaphore(1)
@@ -81,12 +81,12 @@ class Signal:
         self._semaphore.release()
 
     def wait(self) -> None:
-        """Until it was set."""
+        """Block until the event is set."""
         assert self._semaphore.acquire(timeout=JOIN_S), "nothing came"
 
 
 class Material(NamedTuple):
-    """The files of somebody with a certificate."""
+    """The CA, certificate and key files of a TLS identity, and its node ID."""
 
     ca: str
     cert: str
@@ -102,9 +102,9 @@ def material(
     folder: Path, secret: str = "one", *, role: str = "", age_days: int = 0, days: int = 30,
     accepts: tuple[str, ...] = (), purpose: certificates.Purpose = certificates.CLUSTER,
 ) -> Material:
-    """A certificate under the secret's authority: a member's, or a client's with a role.
+    """Issue a certificate from the secret's CA: a member's, or a client's if `role` is given.
 
-    `accepts` names other secrets whose holders are trusted too.
+    `accepts` lists other secrets whose CAs are also trusted.
     """
     folder.mkdir(parents=True, exist_ok=True)
     authority = certificates.derive_authority(secret, purpose)
@@ -131,7 +131,7 @@ def material(
 
 
 class Script:
-    """A socket that gives its bytes in pieces of the given sizes, over and over."""
+    """A fake socket that returns its data in chunks, cycling through the given sizes."""
 
     family = socket.AF_UNIX
 
@@ -161,7 +161,7 @@ class Script:
 
 @contextlib.contextmanager
 def stream_pair(kind: str, folder: Path, limits: Limits | None = None) -> Iterator[tuple[Stream, Stream]]:
-    """Two ends of a connection: `tcp`, `unix` or `tls`."""
+    """Yield both ends of a `tcp`, `unix` or `tls` connection."""
     if kind == "unix":
         ours, theirs = socket.socketpair()
     else:
@@ -181,14 +181,14 @@ def stream_pair(kind: str, folder: Path, limits: Limits | None = None) -> Iterat
 
 
 class Tasks:
-    """What a server has spawned."""
+    """Tracks the tasks that a server has spawned."""
 
     def __init__(self) -> None:
         self._tasks: list[Task] = []
         self._guard = threading.Lock()
 
     def spawn(self, name: str, fn: Callable[..., Any], *args: Any) -> Task:
-        with self._guard:  # a task that has begun is in the list, for whoever asks
+        with self._guard:  # so that readers of the list see every task that has started
             task = spawn(name, fn, *args)
             if not name.startswith("accept"):
                 self._tasks.append(task)
@@ -200,7 +200,7 @@ class Tasks:
 
 
 class Running(NamedTuple):
-    """A server of the tests, and how to reach it."""
+    """A running test server and its addresses."""
 
     server: Server
     address: str
@@ -209,25 +209,25 @@ class Running(NamedTuple):
     tasks: Tasks
 
     def join(self) -> None:
-        """Wait until every connection that there was is over."""
+        """Wait until all connections so far have been handled."""
         for task in self.tasks.of_connections():
             task.result()
 
     def member(self, folder: Path) -> Connection:
-        """A connection of another member of the same cluster."""
+        """Connect as another member of the same cluster."""
         return connect(self.address, tls.client_context(*material(folder).files), 10.0, self.node.id)
 
     def local(self, limits: Limits | None = None) -> Connection:
-        """A connection to the control socket."""
+        """Connect to the control socket."""
         return connect(self.control, None, 10.0, None, limits)
 
     def raw(self) -> socket.socket:
-        """A TCP connection without TLS."""
+        """Open a TCP connection without TLS."""
         host, _, port = self.address.rpartition(":")
         return socket.create_connection((host, int(port)), timeout=10.0)
 
     def raw_local(self) -> socket.socket:
-        """The control socket, bytes by hand."""
+        """Open a plain socket to the control socket."""
         sock = socket.socket(socket.AF_UNIX)
         sock.settimeout(10.0)
         sock.connect(self.control)
@@ -240,7 +240,7 @@ def running(
     max_connections: int = 64, node: Material | None = None, invited: tls.ByInvitation | None = None,
     refusal: tls.Refusal = lambda party: None,
 ) -> Iterator[Running]:
-    """A server with these handlers on a TCP port and a control socket."""
+    """Run a server with these handlers on a TCP port and a control socket."""
     node = node or material(folder / "node")
     context = tls.server_context(*node.files, invited)
     tasks = Tasks()
@@ -256,7 +256,7 @@ def running(
 
 
 def read_all(sock: socket.socket) -> bytes:
-    """Everything until the other end closes, or resets."""
+    """Read until the peer closes or resets the connection."""
     pieces = []
     with contextlib.suppress(ConnectionError):
         while piece := sock.recv(65536):

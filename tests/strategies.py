@@ -1,4 +1,4 @@
-"""Values of p2pfs for hypothesis, where more than one test needs them."""
+"""Hypothesis strategies that several tests share."""
 
 from __future__ import annotations
 

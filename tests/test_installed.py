@@ -1,4 +1,5 @@
-"""What pip installs, from wherever, is a whole program: it runs outside of the checkout, and the system can know it."""
+"""Tests that p2pfs, installed by pip from a wheel, an sdist or git, runs outside the checkout and has its system files.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +30,7 @@ def run(*words: str | Path, folder: Path, **environment: str) -> str:
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """That of a new environment, which has the dependencies of this one and no p2pfs."""
+    """The interpreter of a new virtual environment that has this one's dependencies but not p2pfs."""
     folder = tmp_path_factory.mktemp("installed")
     run(sys.executable, "-m", "venv", "env", folder=folder)
     site = next(folder.glob("env/lib/python*/site-packages"))
@@ -38,9 +39,9 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def source(kind: str, python: Path, folder: Path) -> str:
-    """What pip is given."""
+    """Build the given kind of distribution and return the argument for `pip install`."""
     if kind == "git, old pip":
-        run(python, "-m", "pip", "install", "-q", "pip==22.3.1", folder=folder)  # Python 3.11.2 came with it
+        run(python, "-m", "pip", "install", "-q", "pip==22.3.1", folder=folder)  # bundled with Python 3.11.2
     if kind.startswith("git"):
         return f"git+file://{ROOT}"
     if kind == "wheel":
@@ -75,7 +76,7 @@ def test_a_node_starts_stores_and_gets(kind: str, python: Path, tmp_path: Path) 
 
 @contextlib.contextmanager
 def started(program: Path, folder: Path) -> Iterator[None]:
-    """The node of a folder, once it says that it is ready, as it says so to systemd."""
+    """Run the node in `folder`, and yield once it has reported readiness through sd_notify."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notified:
         notified.bind(str(folder / "notify"))
         notified.settimeout(WAIT_S)

@@ -1,4 +1,4 @@
-"""The layers of docs/ARCHITECTURE.md, read from the imports of every module."""
+"""Checks the imports of every module against the layers in docs/ARCHITECTURE.md."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ IMPURE = {
 
 
 class Layer(NamedTuple):
-    """What the modules of one layer may import of this package, and why not more."""
+    """The parts of p2pfs that a layer may import, and the reason for the restriction."""
 
     may: set[str]
     why: str
@@ -76,11 +76,11 @@ ORDER = {
     "gateway/s3": "error_codes < rows signing xml_documents < backend < request < access < handlers < operations "
                   "< routing < application",
 }
-"""Inside a package, from the bottom: each part may import only those to the left of its `<`."""
+"""The order within each package, lowest first. A part may import only those to the left of its `<`."""
 
 
 class Import(NamedTuple):
-    """One imported module, with where it stands."""
+    """An imported module, with the location and layer of the import statement."""
 
     module: str
     place: str
@@ -93,7 +93,7 @@ def modules() -> Iterator[tuple[Path, str]]:
 
 
 def imports_of(source: str, package: list[str]) -> Iterator[tuple[int, str]]:
-    """Line and full name of everything that a module imports, at whatever depth; `from a.b import x` is a.b.x."""
+    """Yield the line and full name of every import, including nested ones. `from a.b import x` yields a.b.x."""
     for node in ast.walk(ast.parse(source)):
         if isinstance(node, ast.Import):
             yield from ((node.lineno, alias.name) for alias in node.names)

@@ -1,4 +1,4 @@
-"""For the tests of real S3 clients: how a client is run against three nodes, and files for it to upload."""
+"""Helpers for testing real S3 clients: runs a client against three nodes, and generates files for it to upload."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MIB = 1024 * 1024
 
 
 class Served:
-    """Three nodes, and how clients are told of them."""
+    """A three-node cluster and the endpoints that clients use to reach it."""
 
     def __init__(self, cluster: Cluster, ports: list[int]) -> None:
         self.cluster = cluster
@@ -28,7 +28,9 @@ class Served:
         self.door = S3Client(ports)
 
     def environment(self, node: int = 0, **more: str) -> dict[str, str]:
-        """For a client of this node. No client may look for a region or a key at the address of a cloud."""
+        """Return the environment for a client of this node. It disables region and key lookups at cloud metadata
+        addresses.
+        """
         others = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         return {
             **others, "PATH": f"{HOME}/all/bin:{HOME}/aws/bin:{HOME}/usr/bin:{HOME}/bin:{os.environ['PATH']}",
@@ -39,7 +41,7 @@ class Served:
         }
 
     def run(self, *command: str | Path, node: int = 0, env: dict[str, str] | None = None, **options: Any) -> str:
-        """What a client prints; what it says when it fails fails the test."""
+        """Run a client and return its output. If it fails, fail the test with its error output."""
         environment = self.environment(node, **env or {})
         done = subprocess.run(
             list(map(str, command)), env=environment, capture_output=True, check=False, timeout=SECONDS, **options)
@@ -49,9 +51,9 @@ class Served:
     def run_while_one_dies(
         self, bucket: str, *command: str | Path, dies: int = 2, then: Callable[[], None] = lambda: None, **options: Any
     ) -> None:
-        """The same, of a client of the first node that fills a bucket: a node dies when something is in it.
+        """Run a client that fills a bucket through the first node, and kill a node once the bucket has content.
 
-        `then` is called when it is dead. The client's own node is started again at once, another when he is done.
+        `then` is called after the kill. The client's own node is restarted at once, any other when the client exits.
         """
         environment = self.environment(0, **options.pop("env", {}))
         with subprocess.Popen(
@@ -74,7 +76,7 @@ class Served:
         assert is_early, "the client was quicker than the death: give it more to do"
 
     def has_something(self, bucket: str) -> bool:
-        """Is there an object, or a part of one?"""
+        """Return whether the bucket has an object or a multipart upload."""
         return any(
             self.door("GET", f"/{bucket}", query=query).texts("Key")
             for query in ({"max-keys": "1"}, {"uploads": "", "max-uploads": "1"})
@@ -82,7 +84,7 @@ class Served:
 
 
 def write_tree(root: Path) -> Path:
-    """Small files, odd names, and one that is uploaded in parts."""
+    """Write a tree of small files with unusual names, and one file large enough for a multipart upload."""
     chance = random.Random(0)
     for number in range(60):
         path = root / f"d{number % 5}" / f"{number} +ü%&.txt"
@@ -94,7 +96,7 @@ def write_tree(root: Path) -> Path:
 
 
 def contents(root: Path) -> dict[str, str]:
-    """Relative path and SHA-256 of each file."""
+    """Return the SHA-256 of each file by relative path."""
     return {
         str(path.relative_to(root)): hashlib.sha256(path.read_bytes()).hexdigest()
         for path in root.rglob("*") if path.is_file()

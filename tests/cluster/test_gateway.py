@@ -1,21 +1,21 @@
-"""The IPFS gateway of a real node: what the specifications and their public conformance suite want of an answer.
+"""Tests the IPFS gateway of a real node against the specifications and their public conformance suite.
 
 The suite (ipfs/gateway-conformance) is in Go; its cases are replayed here on blocks of the same shapes:
 
 | its tests | here |
 |---|---|
-| TestUnixFSDirectoryListing, TestGatewayCache | test_folders, test_a_file_with_what_caches_and_scripts_need |
-| TestGatewaySymlink, TestGatewayJsonCbor | test_json_and_links_are_given_as_they_are |
+| TestUnixFSDirectoryListing, TestGatewayCache | test_folders, test_file_headers |
+| TestGatewaySymlink, TestGatewayJsonCbor | test_json_and_symlinks_are_served_verbatim |
 | TestGatewayUnixFSFileRanges | test_ranges |
-| TestGatewayIpfsUri* | test_whatever_a_file_is_called_is_text |
+| TestGatewayIpfsUri* | test_file_names_are_escaped |
 | TestUnixFSPBNodeFieldOrder, TestTrustlessRawPBNodeFieldOrder | test_blocks_with_their_fields_in_either_order |
 | TestGatewayBlock*, TestTrustlessRaw* | test_blocks |
-| TestTrustlessCar* | test_cars_*, test_a_part_needs_its_own_blocks_alone_and_a_gap_ends_uncleanly |
+| TestTrustlessCar* | test_cars_*, test_range_skips_missing_blocks_and_gap_resets_connection |
 | TestTar | test_a_tar, test_a_tar_stays_in_its_folder |
 | TestCodecMismatchReturns406, TestPlainCodec, TestPathing, TestNativeDag | test_data |
-| TestCors | test_what_is_wrong_is_refused_at_once |
+| TestCors | test_invalid_requests_are_rejected |
 
-Not offered: IPNS, DNSLink, subdomains, `_redirects`.
+Not supported: IPNS, DNSLink, subdomains, `_redirects`.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ RAW, CAR = "application/vnd.ipld.raw", "application/vnd.ipld.car"
 
 
 class Door(NamedTuple):
-    """A node with the fixtures, and everybody may read."""
+    """A node that has the fixture tree and allows anonymous reads."""
 
     node: Node
     url: str
@@ -56,7 +56,7 @@ class Door(NamedTuple):
         return ask(f"{self.url}{path}", method, **headers)
 
     def path(self, *names: str) -> str:
-        """Of something in the fixtures."""
+        """Return the gateway path of an entry in the fixture tree."""
         return "/".join((f"ipfs/{self.tree.root.cid}", *map(quote, names)))
 
 
@@ -316,7 +316,7 @@ DAG_JSON, DAG_CBOR = "application/vnd.ipld.dag-json", "application/vnd.ipld.dag-
 
 @pytest.fixture(scope="module")
 def data(door: Door, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Block]:
-    """Documents of each codec, and those that the dag- ones lead to."""
+    """Import a document of each codec, and the blocks that the DAG-JSON and DAG-CBOR ones link to."""
     found = {"json": block(JSON, b'{"plain": 1}'), "cbor": block(CBOR, b"\xa0"), "large": dag_json("x" * 65536)}
     for name, make, refer in (
         ("dag-json", dag_json, lambda cid: {"/": str(cid)}), ("dag-cbor", dag_cbor, link_in_cbor),

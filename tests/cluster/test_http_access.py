@@ -1,4 +1,4 @@
-"""Tokens, the login of browsers, and who is kept out at the HTTP door of a real node."""
+"""Tests tokens, browser login and access control on the HTTP gateway of a real node."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Answer(NamedTuple):
 
 
 def ask(url: str, method: str = "GET", body: bytes | None = None, **headers: str) -> Answer:
-    """One request; `_` in a header's name stands for `-`."""
+    """Send one request. `_` in a header name stands for `-`."""
     parts = urlsplit(url)
     connection = http.client.HTTPConnection(parts.netloc, timeout=30)
     target = parts.path + (f"?{parts.query}" if parts.query else "")
@@ -44,7 +44,7 @@ def made(node: Node, role: str = "read") -> dict[str, Any]:
 
 
 def may_read(url: str, **headers: str) -> int:
-    """The status of something that needs a token; 400: it was let in, and what it asked for is no CID."""
+    """Return the status for a path that needs a token. 400 means authenticated, since the path is not a valid CID."""
     return ask(f"{url}ipfs/nothing", **headers).status
 
 
@@ -108,7 +108,7 @@ def test_nobody_gives_more_than_he_has(node: Node) -> None:
         lasting = local.token(role="read", expires_s=86400)
     assert lasting.expires - token.expires > 80000, "it lasts as long as the certificate"
     assert may_read(token.url, Authorization=f"Bearer {token.token}") == 400
-    # Who is revoked has nothing left, the tokens among it.
+    # The token has the client's ID, so revoking the client also revokes its tokens.
     assert token.id == client_id
 
 

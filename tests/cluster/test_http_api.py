@@ -1,4 +1,4 @@
-"""The API behind the HTTP door of a real node: as curl uses it, and with bodies that end early or are others."""
+"""Tests the HTTP API of a real node, including use with curl and truncated or corrupt bodies."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ MIB = 1024 * 1024
 
 
 class Api:
-    """One node's, with a token for each role."""
+    """A client for one node's API, with a token for each role."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -48,7 +48,7 @@ class Api:
         return json.loads(answer.body)
 
     def curl(self, *words: str, role: str = "store", input: bytes = b"") -> tuple[int, bytes]:
-        """curl's exit code and what it printed."""
+        """Run curl and return its exit code and output."""
         header = f"Authorization: Bearer {self.tokens[role]}"
         done = subprocess.run(["curl", "-sS", "-H", header, *words], input=input, capture_output=True, timeout=60)
         return done.returncode, done.stdout
@@ -91,7 +91,7 @@ def test_a_stored_page_does_not_run(api: Api) -> None:
 def test_answers_are_those_of_the_command_line(api: Api) -> None:
     api.json("PUT", "files/shown", b"shown", status=201)
     for path, verb in (("stat/shown", "stat"), ("peers", "peers"), ("status", "status")):
-        # `status` of a busy node may be degraded, and exit with 1.
+        # A busy node's `status` may be degraded and exit with 1.
         mine, theirs = api.json("GET", path), api.node.json(*path.split("/"), check=False)
         assert (mine if isinstance(mine, list) else [mine])[0].keys() == theirs[0].keys(), verb
     explained, lines = api.json("GET", "explain/shown"), api.node.json("explain", "shown")

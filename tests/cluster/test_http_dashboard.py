@@ -1,4 +1,4 @@
-"""The dashboard without a browser: its files, what it asks, who may what, and folders that come as a tar."""
+"""Tests the dashboard without a browser: static files, endpoints, permissions and tar uploads of directories."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from tests.cluster.test_http_access import ask
 from tests.cluster.test_http_api import Api
 
 MAX_BYTES = 150 * 1024
-"""Of all that a browser loads, as it travels."""
+"""The limit for the total transfer size of everything that a browser loads."""
 
 
 class Dashboard(Api):
-    """One node's, by the paths that its page asks."""
+    """A client for the paths that one node's dashboard page requests."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(cluster[0])
@@ -71,7 +71,7 @@ def test_all_of_the_page_is_small_strict_and_our_own(dashboard: Dashboard) -> No
     assert page.status == 200 and "default-src 'self'" in policy and "unsafe" not in policy
     text, total = gzip.decompress(page.body).decode(), len(page.body)
     assert 'data-may="read store administer"' in text
-    assert not re.search(r"<script>|<style|\son\w+=|\sstyle=", text)  # the policy would stop them
+    assert not re.search(r"<script>|<style|\son\w+=|\sstyle=", text)  # the CSP would block them
     names = {path.name for path in FOLDER.iterdir()} - {"index.html", "entrance.html"}
     assert set(re.findall(r"/pages/([\w.]+)", text)) <= names
     for name in names:
@@ -83,7 +83,7 @@ def test_all_of_the_page_is_small_strict_and_our_own(dashboard: Dashboard) -> No
         })
         assert (again.status, again.body) == (304, b"")
         source = (FOLDER / name).read_text()
-        assert set(re.findall(r"https?://[\w.]+", source)) <= {"http://www.w3.org"}  # names of SVG, asked by nobody
+        assert set(re.findall(r"https?://[\w.]+", source)) <= {"http://www.w3.org"}  # SVG namespace, never fetched
         assert "innerHTML" not in source
     assert total < MAX_BYTES
 
@@ -156,13 +156,13 @@ def test_a_tar_becomes_one_directory_and_half_a_tar_nothing(dashboard: Dashboard
         assert [pin.name for pin in client.pins() if str(pin.cid) == stored["cid"]] == ["folder"]
         for bad in (tar(("../out", b"")), tar(("a/" * 513, None)), b"no tar" * 200, body[:200_000]):
             assert dashboard.ask("POST", "dashboard/folder?name=bad", bad).status == 400
-        # The sender goes away after the last whole entry: a tar reader would take that for its end.
+        # The sender disconnects after a complete entry, which a tar reader would take for the end of the archive.
         address = urlsplit(dashboard.url)
         with socket.create_connection((str(address.hostname), address.port or 0)) as sock:
             head = f"POST /dashboard/folder?name=bad HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n"
             sock.sendall(f"{head}Authorization: Bearer {dashboard.tokens['store']}\r\n\r\n".encode() + body[:1024])
             sock.shutdown(socket.SHUT_WR)
-            while sock.recv(4096):  # until the server is done with it
+            while sock.recv(4096):  # until the server closes the connection
                 pass
         assert dashboard.ask("POST", "dashboard/folder?name=good", tar(("x", b"x"))).status == 201
         assert "bad" not in {pin.name for pin in client.pins()}
@@ -174,4 +174,4 @@ def test_a_node_stops_at_once_though_somebody_looks(dashboard: Dashboard) -> Non
     begin = time.monotonic()
     assert dashboard.node.stop() == 0
     assert time.monotonic() - begin < 30
-    assert list(events) is not None  # the stream has an end, and no error
+    assert list(events) is not None  # the stream ends without an error

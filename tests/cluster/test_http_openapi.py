@@ -1,4 +1,4 @@
-"""The API is what its OpenAPI document says: requests that schemathesis makes up from it, good ones and bad ones."""
+"""Checks the API against its OpenAPI document, with valid and invalid requests that schemathesis generates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The process behind the HTTP door: when it starts and ends, HTTPS, and what a reload changes while it works."""
+"""Tests the HTTP gateway process: startup, shutdown, HTTPS, and reloads during a download."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BIG = bytes(range(256)) * 4096 * 24
 
 
 def certificate(folder: Path, name: str) -> None:
-    """A new one for this machine, called `name`, where the configuration looks for it."""
+    """Write a new self-signed certificate for loopback with the common name `name` to the configured paths."""
     subprocess.run(
         ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2",
          "-subj", f"/CN={name}", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "key.pem", "-out", "cert.pem"],
@@ -54,7 +54,7 @@ def address(node: Node) -> tuple[str, int]:
 
 
 def connect(node: Node, folder: Path) -> http.client.HTTPSConnection:
-    """To who has the certificate that lies in the folder."""
+    """Connect over HTTPS, trusting only the certificate that is currently in `folder`."""
     context = ssl.create_default_context(cafile=str(folder / "cert.pem"))
     connection = http.client.HTTPSConnection(*address(node), timeout=30, context=context)
     connection.connect()
@@ -62,13 +62,13 @@ def connect(node: Node, folder: Path) -> http.client.HTTPSConnection:
 
 
 def door(node: Node) -> int | None:
-    """The process that serves, if there is one."""
+    """Return the PID of the gateway process, or None if it is not running."""
     assert node.process is not None
     return next((pid for pid in family(node.process.pid) if pid != node.process.pid), None)
 
 
 def has_ended(pid: int | None) -> bool:
-    """Gone, or waiting for somebody to ask how it ended."""
+    """Return whether the process is gone or a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
     except FileNotFoundError:
@@ -107,7 +107,7 @@ def test_a_reload_renews_the_certificate_and_breaks_no_download(node: Node, fold
     node.signal(signal.SIGHUP)
 
     def has_second() -> bool:
-        with contextlib.suppress(ssl.SSLError):  # the first one is not the one that lies there now
+        with contextlib.suppress(ssl.SSLError):  # the old certificate is no longer trusted
             connect(node, folder).close()
             return True
         return False

@@ -1,4 +1,4 @@
-"""What is over a limit of docs/LIMITS.md is refused by a real node with its token, and others are served."""
+"""Tests that a real node rejects requests beyond docs/LIMITS.md with the right error token, and keeps serving."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def message(verb: str, body: bytes) -> bytes:
 
 def news(target: Target, rows: int) -> bytes:
     others = [ME._replace(id=f"other-{number}") for number in range(rows)]
-    # Who has left is nobody's owner: the other tests have a cluster of one.
+    # A member that has left owns no blocks, so the other tests still see a one-node cluster.
     return wire.dump_json(news_to_wire(target.member._replace(state="left"), others))
 
 
@@ -93,7 +93,7 @@ LOCAL: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
 
 
 def heard(sock: socket.socket, sent: bytes) -> bytes:
-    """The last line of the answer, which is all of it but for progress."""
+    """Send a request and return the error line of the response, skipping any progress lines."""
     answer = b""
     with contextlib.suppress(OSError):
         sock.sendall(sent)
@@ -109,7 +109,7 @@ def heard(sock: socket.socket, sent: bytes) -> bytes:
 
 def check_served(node: Node) -> None:
     with Client(str(node.control)) as client:
-        # The buffer is given back after the answer, which may be here before.
+        # The buffer is released after the response is sent, so the response may arrive first.
         wait_until(lambda: client.status().buffers_in_use == 0, 60, "no buffer is in use")
         assert [peer.name for peer in client.peers() if peer.self] == [node.name]
 

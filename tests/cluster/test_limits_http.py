@@ -1,4 +1,4 @@
-"""Both HTTP ports of a real node serve what is at the limits of docs/LIMITS.md."""
+"""Tests that both HTTP ports of a real node serve requests that are exactly at the limits in docs/LIMITS.md."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ from p2pfs.gateway.s3.handlers import objects
 from tests.cluster.buckets import rows, serving
 
 DATA = random.Random(1).randbytes(300_000)
-"""Too large to be sent with its headers."""
+"""Too large to be sent in one write with the response headers."""
 
 
 class Port(NamedTuple):
-    """One of the two, and where it has DATA."""
+    """The S3 or gateway port, with the request target that returns DATA."""
 
     number: int
     target: str
@@ -103,7 +103,7 @@ def test_connections(port: Port, count: int) -> None:
         socks = []
         for number in range(count):
             socks.append(stack.enter_context(port.connect()))
-            if number % 500 == 0:  # so that the queue of the listener does not overflow
+            if number % 500 == 0:  # keeps the listen backlog from overflowing
                 assert exchange(socks[-1], port.head()) == (200, DATA)
         assert exchange(socks[-1], port.head("Range: bytes=0-0,5-9"))[0] in (200, 206)
         downloading = socks[:: -(count // 32)]
@@ -162,7 +162,7 @@ def test_policy_and_settings(s3: S3Client, node: Node) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_parts_of_an_object(s3: S3Client) -> None:
-    """All parts but the last have 5 MiB, so 10,000 of them would be 49 GiB: the highest number stands in."""
+    """All parts but the last need 5 MiB, so 10,000 would take 49 GiB. Test the highest part number instead."""
     upload = {"uploadId": s3("POST", "/public/parts", query={"uploads": ""}).texts("UploadId")[0]}
     last = xml_documents.MAX_PARTS
     assert s3("PUT", "/public/parts", b"x", {**upload, "partNumber": str(last + 1)}).status == 400
@@ -204,7 +204,7 @@ def test_nested_directories_from_a_browser(gateway: Port) -> None:
 
 
 def pause(sock: socket.socket, limit_s: float) -> None:
-    """Do nothing for most of a limit. The server must not close the connection meanwhile."""
+    """Stay idle for most of a timeout, and check that the server keeps the connection open."""
     poll = select.poll()
     poll.register(sock, select.POLLRDHUP)
     assert not poll.poll(800 * limit_s)

@@ -1,4 +1,4 @@
-"""A real node serves what is at the limits of docs/LIMITS.md. test_limits_http.py has those of HTTP."""
+"""Tests that a real node serves requests exactly at the limits in docs/LIMITS.md. See test_limits_http.py for HTTP."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ SEATS = int(ROWS["node.max_connections"].default)
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    """A new one for each test: limits count what came before."""
+    """A new node for each test, because earlier requests count towards the limits."""
     with Cluster(tmp_path / "cluster", 1) as cluster:
         yield cluster[0]
         assert "Traceback" not in cluster[0].log()
@@ -96,7 +96,7 @@ def test_strangers_and_a_late_handshake(node: Node, tmp_path: Path) -> None:
 
 
 def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) -> None:
-    """Each address begins as many connections as it may at once, and the rest as the rate allows."""
+    """Each address opens a full burst of connections, and then the rest at the permitted rate."""
     targets = [
         identity(node, tmp_path / str(number))
         for number in range(SEATS // connection_limits.CONNECTIONS_PER_MEMBER + 1)
@@ -104,7 +104,8 @@ def test_seats_of_members_of_addresses_and_in_all(node: Node, tmp_path: Path) ->
     share = SEATS // connection_limits.SHARE_OF_ADDRESS
     with contextlib.ExitStack() as stack:
         socks: list[socket.socket] = []
-        for number in range(SEATS - connection_limits.SLOTS_PER_MEMBER):  # less those kept for the one known member
+        # minus the slots reserved for the one known member
+        for number in range(SEATS - connection_limits.SLOTS_PER_MEMBER):
             if number % share >= connection_limits.HANDSHAKE_BURST:
                 assert are_open(socks, 1 / connection_limits.HANDSHAKES_PER_S)
             target = targets[number // connection_limits.CONNECTIONS_PER_MEMBER]
@@ -232,7 +233,7 @@ def test_nested_directories(node: Node, client: Client, tmp_path: Path) -> None:
 
 
 def test_names_and_targets(client: Client, tmp_path: Path) -> None:
-    name, target = "n" * MAX_NAME_BYTES, "t" * (MAX_TARGET_BYTES - 1)  # Linux counts the NUL at its end
+    name, target = "n" * MAX_NAME_BYTES, "t" * (MAX_TARGET_BYTES - 1)  # Linux counts the trailing NUL
     (tmp_path / "in").mkdir()
     (tmp_path / "in" / name).symlink_to(target)
     client.get(client.store(tmp_path / "in").cid, tmp_path / "out")

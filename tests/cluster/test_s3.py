@@ -1,4 +1,4 @@
-"""What S3 clients are promised, at three nodes: each request goes to another one than the request before."""
+"""Tests S3 semantics on three nodes. Consecutive requests go to different nodes."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def door(ports: list[int]) -> S3Client:
 
 
 def listed(door: S3Client, **query: str) -> tuple[list[str], list[str]]:
-    """Keys and common prefixes."""
+    """List the bucket and return its keys and common prefixes."""
     answer = door("GET", "/shelf", query={"list-type": "2", **query})
     return answer.texts("Key"), answer.texts("Prefix")[1:]
 
@@ -82,7 +82,7 @@ def test_listing(door: S3Client) -> None:
 
 
 def test_long_keys_and_much_metadata_fit_into_messages(door: S3Client) -> None:
-    """A letter beyond ASCII takes six bytes in JSON: these rows are more than a message holds."""
+    """A non-ASCII character takes six bytes in JSON, so these rows do not fit in one message."""
     assert door("PUT", "/wordy").status == 200
     keys = [f"{number:03}{'я' * 500}" for number in range(150)]
     with ThreadPoolExecutor(len(keys)) as threads:
@@ -112,7 +112,7 @@ def test_conditions_have_one_winner(door: S3Client) -> None:
 
 
 def complete(door: S3Client, path: str, upload: dict[str, str], parts: Sequence[tuple[int, str]]) -> s3.Answer:
-    """Make one object of parts: number and ETag."""
+    """Complete a multipart upload from (part number, ETag) pairs."""
     named = "".join(f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>" for number, etag in parts)
     body = f"<CompleteMultipartUpload>{named}</CompleteMultipartUpload>".encode()
     return door("POST", path, body, upload)
@@ -135,7 +135,7 @@ def test_parts_in_any_order(door: S3Client) -> None:
     assert done.texts("ETag") == [f'"{hashlib.md5(md5s).hexdigest()}-3"']
     assert door("GET", "/shelf/parts").body == b"".join(parts)
     assert door("GET", "/shelf/parts", query={"partNumber": "3"}).body == parts[2]
-    # Who did not get the answer asks again.
+    # A client that lost the response retries.
     assert complete(door, "/shelf/parts", upload, sorted(etags.items())).texts("ETag") == done.texts("ETag")
     assert door("DELETE", "/shelf/parts", query=upload).outcome == (404, "NoSuchUpload")
 

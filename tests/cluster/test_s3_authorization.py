@@ -1,4 +1,4 @@
-"""Every effect of an S3 request needs its permission, on a real node."""
+"""Tests on a real node that every effect of an S3 request needs its own permission."""
 
 from __future__ import annotations
 

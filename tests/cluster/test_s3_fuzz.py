@@ -1,4 +1,4 @@
-"""No signed request gives a 500, and whatever was accepted can be read. S3_FUZZ_SEED chooses other requests."""
+"""Fuzzes S3: no signed request may cause a 500, and accepted writes must be readable. S3_FUZZ_SEED sets the seed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ USUAL = {
     "source": ["fuzz/a"], "range": ["bytes=0-1"], "tagging": ["a=b"], "class": ["GLACIER"], "number": ["1"],
     "attributes": ["ObjectParts,Checksum"], "match": ["*"], "marker": ["a"], "retention": ["true"],
 }
-"""Valid values, by how the name of an input ends."""
+"""Valid values, by the suffix of the input's name."""
 DOCUMENTS = {
     "delete": "<Delete><Object><Key>{b}</Key><VersionId>{null}</VersionId><Size>{}</Size>"
               "<LastModifiedTime>{}</LastModifiedTime></Object><Quiet>{true}</Quiet></Delete>",
@@ -47,7 +47,7 @@ DOCUMENTS = {
     "acl": "<AccessControlPolicy><AccessControlList><Grant><Grantee><ID>{p2pfs}</ID></Grantee>"
            "<Permission>{FULL_CONTROL}</Permission></Grant></AccessControlList></AccessControlPolicy>",
 }
-"""By subresource. Text in braces is valid, and is sometimes replaced."""
+"""Request bodies by subresource. Text in braces is a valid value that is sometimes replaced."""
 GENERAL = ("range", "content-type", "content-md5", "content-encoding", "expires", "if-modified-since", "origin")
 FORM = ("key", "acl", "tagging", "redirect", "success_action_status", "policy", "signature", "awsaccesskeyid",
         "x-amz-signature", "x-amz-credential", "x-amz-algorithm", "x-amz-date", "x-amz-meta-ż", "bucket")
@@ -102,7 +102,7 @@ class Requests:
         return self._upload if self._random.random() < 0.9 else self._random.choice(ODD)
 
     def reads(self) -> Iterator[tuple[str, Answer]]:
-        """Everything that the requests may have stored."""
+        """Read back everything that the requests may have stored."""
         for subresource in ("", "versions", "uploads", "cors", "lifecycle", "tagging"):
             yield f"GET ?{subresource}", self._door("GET", "/fuzz", query={subresource: ""} if subresource else {})
         for subresource in ("", "tagging", "retention"):

@@ -1,4 +1,5 @@
-"""An input means the same in a header, a presigned URL and a form. One that is not implemented changes nothing."""
+"""Tests that an input means the same in a header, a presigned URL and a form, and that unsupported ones change nothing.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +24,7 @@ INPUTS = {
     "x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": UNTIL, "x-amz-acl": "public-read",
 }
 JAVASCRIPT = {"x-amz-checksum-crc32": "AAAAAA==", "x-amz-sdk-checksum-algorithm": "CRC32", "x-id": "PutObject"}
-"""What that SDK adds to each presigned PUT."""
+"""The parameters that the JavaScript SDK adds to every presigned PUT."""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""Amazon's JavaScript SDK at real nodes; the cases are in s3_sdk.mjs. npm installs it, and all else is on loopback."""
+"""Runs the cases in s3_sdk.mjs with Amazon's JavaScript SDK against real nodes. Only `npm install` leaves loopback."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""MinIO's client `mc` at real nodes. It has to be on PATH; conda-forge has it as minio-client."""
+"""Runs MinIO's client `mc` against real nodes. It must be on PATH; conda-forge packages it as minio-client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 @pytest.fixture(scope="module")
 def mc(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mc]:
-    """Runs it; its aliases n0, n1 and n2 are the nodes."""
+    """A function that runs `mc`, with the aliases n0, n1 and n2 for the nodes."""
     program = shutil.which("mcli") or shutil.which("mc")
     # Midnight Commander has the same name.
     if not program or b"MinIO" not in subprocess.run([program, "--version"], capture_output=True, check=False).stdout:

@@ -1,4 +1,4 @@
-"""The commands of docs/MIGRATION.md, from a real MinIO to a real node."""
+"""Runs the commands of docs/MIGRATION.md to migrate from a real MinIO to a real node."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ OBJECTS = {"page.html": (PAGE, HEADERS | TAGS), "empty/": (b"", {}), "nothing": 
 
 
 class Migration:
-    """Both servers, and a shell that knows them by the manual's addresses."""
+    """Both servers, and a shell that substitutes their addresses for those in the manual."""
 
     def __init__(self, old_port: int, new_port: int) -> None:
         self.old, self.new = S3Client([old_port]), S3Client([new_port])
@@ -48,7 +48,7 @@ class Migration:
         }
 
     def run(self, commands: str, exit_code: int = 0) -> str:
-        """What they print. `aws s3 mb` is left to the test, for aws may be missing."""
+        """Run commands and return their output. The test replaces `aws s3 mb`, since aws may not be installed."""
         script = "\n".join(line for line in [EXPORT, *commands.splitlines()] if line != "aws s3 mb s3://photos")
         for word, value in self._words.items():
             script = script.replace(word, value)
@@ -59,7 +59,7 @@ class Migration:
 
 
 def everything(server: S3Client) -> dict[str, Any]:
-    """The bucket as read without the script."""
+    """Read the bucket's objects, headers and tags independently of the migration script."""
     found = {}
     for key in server("GET", "/photos").texts("Key"):
         answer, tags = server("GET", f"/photos/{key}"), server("GET", f"/photos/{key}", query={"tagging": ""})
@@ -70,7 +70,7 @@ def everything(server: S3Client) -> dict[str, Any]:
 
 @pytest.fixture
 def migration(tmp_path: Path) -> Iterator[Migration]:
-    """After the first copy."""
+    """Both servers after the initial copy."""
     with minio.running(tmp_path / "minio") as old_port, serving(tmp_path) as cluster:
         both = Migration(old_port, int(cluster[0].options["s3.listen"].rpartition(":")[2]))
         assert both.old("PUT", "/photos").status == both.new("PUT", "/photos").status == 200

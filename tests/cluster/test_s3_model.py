@@ -33,7 +33,7 @@ OLD_NAMES = {
     "GetBucketNotification": "GetBucketNotificationConfiguration",
     "PutBucketNotification": "PutBucketNotificationConfiguration",
 }
-"""Operations of the model that have the route of another one."""
+"""Operations in the model that share the route of another operation."""
 HARMLESS = {
     r".*\.RequestPayer": "nobody is charged",
     r"CreateBucket\..*LocationConstraint": "a cluster is one region, whatever clients call it",
@@ -83,7 +83,7 @@ BASE: dict[str, dict[str, Any]] = {
     "PutObjectRetention": {"Retention": {"Mode": "GOVERNANCE", "RetainUntilDate": SOONER}, **BYPASS},
     "PutPublicAccessBlock": {"PublicAccessBlockConfiguration": {"BlockPublicAcls": False}},
 }
-"""What makes an operation succeed, beside its required members."""
+"""The arguments, beyond the required members, that make an operation succeed."""
 REQUIRED = {
     "Bucket": "{bucket}", "Key": "key", "UploadId": "{upload}", "PartNumber": 1, "CopySource": "{bucket}/source",
 }
@@ -93,15 +93,15 @@ VALUES: dict[str, list[Any]] = {
     "Metadata": [{"name": "value"}], "Tagging": ["a=b"], "CopySource": ["{bucket}/other"],
     "EncodingType": ["other"],
 }
-"""Members for which a value of the right type would have no effect."""
+"""Values for members where an arbitrary value of the right type would have no effect."""
 VARYING = re.compile(
     r"walk-\d+|\b[0-9a-f]{14,32}\b|\b1\d{12,15}\b|20[2-9]\d-\d\d-\d\d[ T][\d:.]+|\d\d:\d\d:\d\d GMT|\w{3}, \d\d \w{3}"
 )
-"""Names, ids and the present time."""
+"""Matches what differs between runs: bucket names, IDs and the current time."""
 
 
 def samples(name: str, shape: Any) -> list[Any]:
-    """Values of a scalar member; one that has an effect is enough."""
+    """Return sample values for a scalar member. At least one of them must have an effect."""
     if name in VALUES:
         return VALUES[name]
     if getattr(shape, "enum", None):
@@ -112,14 +112,14 @@ def samples(name: str, shape: Any) -> list[Any]:
 
 
 def minimal(shape: Any, name: str = "") -> Any:
-    """A value with only the required members."""
+    """Return a value with only the required members."""
     if shape.type_name == "structure":
         return {it: minimal(shape.members[it], it) for it in shape.required_members}
     return [minimal(shape.member)] if shape.type_name == "list" else samples(name, shape)[0]
 
 
 def variants(shape: Any, base: Any, path: str) -> Iterator[tuple[str, list[Any]]]:
-    """For each scalar below a shape: its path, and copies of `base` in which it has other values."""
+    """Yield the path of each scalar in a shape, with copies of `base` in which that scalar has other values."""
     if shape.type_name == "structure":
         base = minimal(shape) if base is None else base
         for name, member in shape.members.items():
@@ -141,7 +141,7 @@ def fill(value: Any, names: dict[str, str]) -> Any:
 
 
 class Walk:
-    """Each case gets a copy of one bucket: a locked object in one part, a source, and an open upload."""
+    """Runs each case on a copy of one bucket with a locked single-part object, a copy source and an open upload."""
 
     def __init__(self, s3: Any, node: NodeClient) -> None:
         self._s3, self._node, self._numbers = s3, node, itertools.count(1)
@@ -168,7 +168,7 @@ class Walk:
         return VARYING.sub("…", str([(row[0], row[2], row[5]) for row in self._rows(bucket)]))
 
     def run(self, operation: str, arguments: dict[str, Any]) -> tuple[int, str, str]:
-        """The status, the response, and the rows of the bucket afterwards."""
+        """Call an operation. Return the status, the response, and the bucket's rows afterwards."""
         bucket = self._unused or f"walk-{next(self._numbers)}"
         if operation == "CreateBucket":
             bucket = f"walk-{next(self._numbers)}"

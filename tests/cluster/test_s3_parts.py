@@ -1,4 +1,4 @@
-"""Checksums, storage classes and inputs of multipart uploads, copies, listings and deletions, on real nodes."""
+"""Tests checksums, storage classes and inputs of multipart uploads, copies, listings and deletions on real nodes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Upload:
         return self.door("PUT", self.path, data, {**self.query, "partNumber": str(number)}, headers)
 
     def complete(self, *sums: str, headers: Mapping[str, str] = {}) -> Answer:
-        """With one part for each CRC32; an empty one is left out."""
+        """Complete the upload with one part for each CRC32 in `sums`. An empty string omits that part's checksum."""
         parts = "".join(
             f"<Part><PartNumber>{number}</PartNumber>{it and f'<ChecksumCRC32>{it}</ChecksumCRC32>'}</Part>"
             for number, it in enumerate(sums, 1)
@@ -224,7 +224,7 @@ def test_each_entry_of_delete_objects_has_its_own_result(served: tuple[Cluster, 
     held = door("PUT", "/bulk/held", b"x", headers={"x-amz-object-lock-legal-hold": "ON"}).headers["x-amz-version-id"]
     first, second = (door("PUT", "/bulk/twice", b"x").headers["x-amz-version-id"] for _ in range(2))
     denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::bulk/kept"}
-    here = S3Client(served[1][:1])  # a policy holds at once only where it was put
+    here = S3Client(served[1][:1])  # a policy takes effect immediately only on the node that received it
     assert here("PUT", "/bulk", json.dumps({"Statement": [denial]}).encode(), {"policy": ""}).status == 204
     entries = [
         f"<Key>held</Key><VersionId>{held}</VersionId>", "<Key>held</Key><Size>2</Size>", "<Key>kept</Key>",

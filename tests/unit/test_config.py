@@ -1,4 +1,4 @@
-"""The option table: values, sources, messages, and that what is printed from it is equal to what is committed."""
+"""Tests the option table: values, precedence, error messages, and that the files generated from it are up to date."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_a_home_that_nobody_has_is_no_folder_of_this_name() -> None:
 
 
 def test_without_a_home_nothing_is_made_in_a_folder_called_tilde(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os.path, "expanduser", lambda path: path)  # as for a user who is in no list, without HOME
+    monkeypatch.setattr(os.path, "expanduser", lambda path: path)  # as for a user with no passwd entry and no HOME
     with pytest.raises(errors.ConfigError, match="no user with a home"):
         load(None, [], {})
     assert load(None, ["node.data_dir=/srv/~x"], {}).node.data_dir == Path("/srv/~x")
@@ -175,7 +175,7 @@ def test_contradictions_are_refused(overrides: list[str], words: str) -> None:
     assert words in refused(*overrides)
 
 
-# --- what people type --------------------------------------------------------------------------------
+# --- typos and alternative spellings -----------------------------------------------------------------
 
 @pytest.mark.parametrize("key", ["data_dir", "control"])
 @pytest.mark.parametrize(
@@ -327,7 +327,7 @@ def test_a_secret_of_ours_is_recognised_in_quotes_in_capitals_and_before_a_full_
     path.chmod(0o600)
     in_file = ini(f"[cluster]\nsecret = {written}\n")
     for config in (load(None, [f"cluster.secret_file={path}"], {}), load(in_file, [], {})):
-        # The written one is accepted, too: a cluster may have begun with it.
+        # The literal text is accepted too, since a cluster may have been created with it.
         assert [secret.reveal() for secret in config.secrets] == [ours, written]
 
 
@@ -340,7 +340,8 @@ def test_a_secret_of_another_form_is_what_was_written(secret: str) -> None:
 def test_a_secret_in_place_of_its_path_is_not_shown(ini: Write, tmp_path: Path, key: str) -> None:
     (tmp_path / "pem").write_text("PEM")
     others = "" if key == "secret_file" else f"tls_cert = {tmp_path}/pem\ntls_ca = {tmp_path}/pem\n"
-    for secret in (SECRET, f"hunter2/{SECRET}", 20 * SECRET):  # a name that no file has, a folder, too long for a name
+    # a missing file, a missing directory, a name that is too long
+    for secret in (SECRET, f"hunter2/{SECRET}", 20 * SECRET):
         path = ini(f"[cluster]\n{others}{key} = {secret}\n")
         line = len(others.splitlines()) + 2
         environ = {f"P2PFS_CLUSTER_{key.upper()}": secret}
@@ -399,13 +400,13 @@ def test_reload_sees_another_secret_in_the_same_file(tmp_path: Path) -> None:
 
 
 def test_reload_refuses_a_mixture_that_contradicts_itself() -> None:
-    # The address waits for a restart, so the secret that it needs must not go away before.
+    # Changing the address needs a restart, so the secret that the old address requires must stay until then.
     old = load(None, [f"cluster.secret={SECRET}", "node.listen=10.0.0.1:1"], {})
     with pytest.raises(errors.ConfigError, match=r"node\.listen"):
         reloaded(old, load(None, [], {}))
 
 
-# --- any bytes ---------------------------------------------------------------------------------------
+# --- arbitrary input ---------------------------------------------------------------------------------
 
 WORDS = st.sampled_from(
     ["[node]", "[cluster]", "name", "seeds", " = ", "\n", "\n  ", "a:1", "10s", "#", "]", "[", "%", "\0"]
@@ -439,7 +440,7 @@ def test_a_file_is_read_as_configparser_reads_it(text: str) -> None:
             loading.parse_text(text, "a")
         return
     given = loading.parse_text(text, "a")
-    # Empty lines in a value are kept there, and mean nothing to any option.
+    # configparser keeps empty lines in a value, but no option depends on them.
     assert {name: setting.text.split() for name, setting in given.items()} == {k: v.split() for k, v in wanted.items()}
 
 

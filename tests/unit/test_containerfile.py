@@ -1,4 +1,4 @@
-"""conf/Containerfile: its environment is one that a node starts with."""
+"""Tests that a node accepts the environment that conf/Containerfile sets."""
 
 from __future__ import annotations
 

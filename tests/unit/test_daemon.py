@@ -1,4 +1,4 @@
-"""`p2pfs-node` as a command, and the life of a node under signals with a node that does nothing."""
+"""Tests the `p2pfs-node` command line, and signal handling with a stub node."""
 
 from __future__ import annotations
 
@@ -122,12 +122,12 @@ def test_usage_error_does_not_quote_arguments() -> None:
 
 
 def test_an_error_does_not_command_a_terminal_or_pass_for_another_one() -> None:
-    # The node that invited may have worded it, or somebody who has the token.
+    # The message may come from the inviting node, or from anyone who has the token.
     done = run("-c", "conf/node.ini", "-o", "node.\x1b[2Jx\nb is a node=1", "--check-config")
     assert done.stderr.startswith("p2pfs-node: error: -o: [node] has no option ?[2Jx\n  b is a node")
 
 
-# --- signals: a process with a node that only waits ---------------------------------------------------
+# --- signals, in a process with a stub node -----------------------------------------------------------
 
 PROGRAM = """
 import p2pfs.patched, sys
@@ -165,7 +165,7 @@ Daemon(Node(), read(), read, Notifier()).run()
 
 
 class Process:
-    """The program above; every wait ends by the closing of the pipe at the latest."""
+    """Runs PROGRAM. A wait for output ends at the latest when the process closes the pipe."""
 
     def __init__(self, tmp_path: Path, *words: str, **environ: str) -> None:
         self.ini = tmp_path / "node.ini"
@@ -214,7 +214,7 @@ def test_second_signal_stops_at_once(tmp_path: Path) -> None:
 
 
 def test_a_stop_that_hangs_ends_with_the_process(tmp_path: Path) -> None:
-    """A native job that waits for a disk which does not answer cannot be ended."""
+    """A native thread that is blocked on an unresponsive disk cannot be cancelled."""
     process = Process(tmp_path, "hang")
     process.send("SIGTERM")
     process.wait_for("stop")

@@ -1,4 +1,4 @@
-"""Offline CIDs equal what the layout builds, in bounded memory, whatever the source."""
+"""Tests that CIDs computed offline equal those that the layout builds, for any source and in bounded memory."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SMALL = Profile(max_links=3).with_chunk(1000)
 
 
 class Dribble(io.RawIOBase):
-    """A stream that gives a few bytes at a time."""
+    """A stream that returns short reads."""
 
     def __init__(self, data: bytes) -> None:
         self._source = io.BytesIO(data)

@@ -1,4 +1,4 @@
-"""`p2pfs-node install`: what it puts where, for whom, and the way back; and what a single verb's --help says."""
+"""Tests `p2pfs-node install` for one user and system-wide, its removal, and the --help of individual verbs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PROGRAMS = Path("/opt/p2pfs/bin")
 
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A user's, whose p2pfs-node is in /opt/p2pfs; no systemd runs."""
+    """The home directory of a user whose p2pfs-node is in /opt/p2pfs. Calls to systemctl are stubbed out."""
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(sys, "argv", [str(PROGRAMS / "p2pfs-node")])
     monkeypatch.setattr(sys, "base_prefix", "/usr")
@@ -33,7 +33,7 @@ def files(folder: Path) -> set[str]:
 def test_it_is_there_for_one_user_and_goes_again(home: Path) -> None:
     (home / "mine").touch()
     assert list(install.install(["--user", "--dry-run"])) and files(home) == {"mine"}
-    for _ in range(2):  # the second time renews it
+    for _ in range(2):  # the second run updates the installation
         said = list(install.install(["--user"]))
     there = files(home)
     assert {".local/bin/p2pfs-cli", ".local/bin/p2pfs-node", ".config/systemd/user/p2pfs-node.service"} <= there

@@ -1,4 +1,4 @@
-"""Modes and times beside an encrypted directory's index: whoever has the key may have written them."""
+"""Tests parsing of the modes and times of an encrypted directory. They are untrusted: any key holder can write them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Log lines: one record a line whatever it holds, with its extras, for people, programs and the journal."""
+"""Tests text, JSON and journal logging: each record is one line with its extra fields, whatever it contains."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_journal_adds_the_time_itself(tmp_path: Path) -> None:
         logs.set_up("info", "text", stream, {"JOURNAL_STREAM": f"{status.st_dev}:{status.st_ino}"})
         log.info("a")
         log.error("b")
-        # Inherited from a parent whose standard error went elsewhere: not ours.
+        # JOURNAL_STREAM was inherited from a parent with a different standard error, so it does not apply.
         logs.set_up("info", "text", stream, {"JOURNAL_STREAM": f"{status.st_dev}:{status.st_ino + 1}"})
         log.info("c")
         stream.seek(0)
@@ -99,7 +99,7 @@ def test_journal_adds_the_time_itself(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("format", ["text", "json"])
 def test_each_line_in_the_journal_has_its_priority(tmp_path: Path, format: str) -> None:
-    """`journalctl -p err` shows an error with its traceback, and a program the JSON that was written."""
+    """`journalctl -p err` shows an error with its traceback, and JSON stays parseable."""
     with (tmp_path / "journal").open("w+") as stream:
         status = os.fstat(stream.fileno())
         logs.set_up("info", format, stream, {"JOURNAL_STREAM": f"{status.st_dev}:{status.st_ino}"})

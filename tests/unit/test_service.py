@@ -1,4 +1,4 @@
-"""conf/p2pfs-node.service as systemd itself judges it."""
+"""Checks conf/p2pfs-node.service, partly with systemd-analyze."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_it_is_nobody_special_and_keeps_what_it_makes_to_itself() -> None:
 
 
 def test_it_hides_nothing_that_the_node_reads_in_proc() -> None:
-    """Without /proc/stat the metrics of the process are left out, silently."""
+    """Without /proc/stat, the process metrics are silently omitted."""
     assert not re.search("^ProcSubset=", UNIT.read_text(), re.MULTILINE)
 
 

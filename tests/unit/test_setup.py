@@ -1,4 +1,4 @@
-"""`p2pfs-node init` and `join` up to the network: what they write, what they refuse, what they take from a node."""
+"""Tests `p2pfs-node init` and `join` without a cluster: the files they write, their errors, and the join response."""
 
 from __future__ import annotations
 
@@ -71,7 +71,8 @@ def test_init_goes_on_with_a_secret_that_is_there(tmp_path: Path) -> None:
 def test_a_cluster_that_began_with_its_secret_in_quotes_stays_with_it(tmp_path: Path) -> None:
     written = config.Secret(f'"{"0f" * 32}"')
     now = config.load(None, [f"cluster.secret={written.reveal()}"], {})
-    before = Identity(tmp_path, dataclasses.replace(now, secrets=(written,)))  # as a node that knows no other reads it
+    # as an older node reads it, with the quotes
+    before = Identity(tmp_path, dataclasses.replace(now, secrets=(written,)))
     assert len(now.secrets) == 2
     assert Identity(tmp_path, now).clusters[0] == before.clusters[0]
     (tmp_path / "cluster").unlink()
@@ -120,7 +121,7 @@ def test_a_token_is_looked_at_before_anything_is_connected(tmp_path: Path) -> No
     for late_s, says in ((0, "0 ms ago"), (7200, "2 h ago by this machine's clock")):
         with pytest.raises(errors.Refused, match=says):
             join(format_token(TOKEN), path, [], lambda late_s=late_s: EXPIRES + late_s)  # type: ignore[misc]
-    with pytest.raises(errors.Unreachable):  # nobody is at port 1
+    with pytest.raises(errors.Unreachable):  # nothing listens on port 1
         join(format_token(TOKEN), path, [f"node.data_dir={tmp_path / 'data'}"], lambda: EXPIRES - 1.0)
     assert not (tmp_path / "node.ini").exists()
     assert not (tmp_path / "secret").exists()
@@ -135,7 +136,7 @@ def test_a_node_listens_where_it_reaches_the_others_from(monkeypatch: pytest.Mon
     assert _listen(TOKEN) == "10.0.0.2:4900"
 
 
-# --- what a node answers ---------------------------------------------------------------------------------
+# --- the join response -----------------------------------------------------------------------------------
 
 def test_an_answer_is_taken() -> None:
     later = {"options": GOOD["options"] | {"of.later": "1"}, "of_later": 1}
@@ -170,7 +171,7 @@ def test_any_answer_is_taken_or_refused(body: bytes) -> None:
 
 
 def test_what_a_node_says_cannot_add_lines_to_the_configuration(tmp_path: Path) -> None:
-    # Whatever passes the parser goes through the option's own kind into the file, and comes out as one value.
+    # Each parsed value is written through its option's type, so it reads back as a single value.
     welcome = parse_welcome(json.dumps(GOOD).encode())
     site = site_module.Site(str(tmp_path / "node.ini"), [f"node.data_dir={tmp_path / 'data'}"])
     with site.held():
@@ -188,7 +189,7 @@ def test_the_secret_is_no_option_of_these(make: Callable[[str, list[str]], objec
         assert SECRET not in str(refused.value)
 
 
-# --- surroundings ----------------------------------------------------------------------------------------
+# --- paths -----------------------------------------------------------------------------------------------
 
 @pytest.mark.parametrize("make", [
     lambda file, options: init(file, options),
@@ -198,7 +199,7 @@ def test_the_secret_is_no_option_of_these(make: Callable[[str, list[str]], objec
 def test_a_folder_that_may_not_be_looked_into_is_refused(
     tmp_path: Path, make: Callable[[str, list[str]], object], place: str
 ) -> None:
-    # As root may look everywhere: a loop of links, which nobody can follow.
+    # Permissions do not stop root, so use a symlink loop instead.
     (tmp_path / "loop").symlink_to("loop")
     paths = {"file": tmp_path / "site", "data": tmp_path / "data"} | {place: tmp_path / "loop"}
     with pytest.raises(errors.Refused, match=re.escape(f"cannot look for {tmp_path}/loop/")):

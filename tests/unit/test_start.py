@@ -1,4 +1,4 @@
-"""The two commands with the Pythons of other machines: they find one that can run them, or say what is missing."""
+"""Tests that both commands find a Python with their dependencies, or report what is missing."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 WAIT_S = 60
 MODULES = {"docopt-ng": "docopt", "prometheus-client": "prometheus_client", "pycryptodome": "Crypto"}
-"""Of the distributions whose module is called otherwise."""
+"""The module names of distributions whose name differs."""
 
 
 @pytest.fixture
@@ -27,7 +27,7 @@ def checkout(tmp_path: Path) -> Path:
 
 
 def start(command: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    """Start it with a Python that has gevent and docopt, as a system's may, and nothing else (-S: no site-packages)."""
+    """Run the command with a Python that has only gevent and docopt, as a system one might (-S: no site-packages)."""
     some = command.parent.parent.parent / "some"
     (some / "gevent").mkdir(parents=True, exist_ok=True)
     (some / "gevent/__init__.py").touch()
@@ -62,7 +62,7 @@ def test_what_the_commands_look_for_is_what_is_installed() -> None:
     setup = configparser.ConfigParser()
     setup.read(ROOT / "setup.cfg")
     required = [re.split(r"[ >]", line)[0] for line in setup["options"]["install_requires"].split("\n") if line]
-    modules = {MODULES.get(name, name) for name in required} - {"rich"}  # one verb asks for it itself
+    modules = {MODULES.get(name, name) for name in required} - {"rich"}  # the one verb that needs it checks for it
     assert needed("p2pfs-node") == modules
     of_nodes = {"awscrt", "cbor2", "gevent", "httptools", "prometheus_client", "werkzeug"}
     assert needed("p2pfs-cli") == modules - of_nodes, "a client needs no node's packages"

@@ -1,4 +1,4 @@
-"""sd_notify against a real datagram socket."""
+"""Tests sd_notify against a real datagram socket."""
 
 from __future__ import annotations
 

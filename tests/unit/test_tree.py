@@ -1,4 +1,4 @@
-"""Walking and making local trees: order, special files, and every way out of the target."""
+"""Tests scanning and writing local trees: ordering, special files, and attempts to escape the target directory."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def names(events: list[Event]) -> list[tuple[str, bytes]]:
     return [(event.kind, event.name) for event in events]
 
 
-# --- reading -----------------------------------------------------------------------------------------
+# --- scanning ----------------------------------------------------------------------------------------
 
 
 def test_a_tree_is_scanned_in_bytewise_order_with_everything_in_it(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ def test_reading_has_a_depth_limit(tmp_path: Path) -> None:
         list(scan(tmp_path))
 
 
-# --- making ------------------------------------------------------------------------------------------
+# --- writing -----------------------------------------------------------------------------------------
 
 
 def put(writer: TreeWriter, name: bytes, data: bytes) -> None:
@@ -241,7 +241,7 @@ def test_the_target_itself_is_not_left(tmp_path: Path) -> None:
 
 
 class OneCase:
-    """`os`, on a file system that keeps case and normal form of a name and does not tell them apart, as on a Mac."""
+    """A fake `os` whose file system preserves but ignores case and Unicode normalization, as on macOS."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[int, bytes], bytes] = {}

@@ -1,4 +1,4 @@
-"""Sizes and durations: what people write, and that every printed value is read as the same one."""
+"""Tests parsing and formatting of sizes and durations, and that exact formats round-trip."""
 
 from __future__ import annotations
 

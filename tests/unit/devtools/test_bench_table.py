@@ -1,4 +1,4 @@
-"""The figures of a bench: what a command cost, and whether that is what was wanted."""
+"""Tests how benchmarks measure a command's cost and compare it with the target."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The series of `make bench-dedup` that are generated: the same for the same seed, and edited as they say."""
+"""Tests that the generated series of `make bench-dedup` are deterministic and contain the documented edits."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def versions(name: str, folder: Path, seed: int) -> Iterator[bytes]:
     folder.mkdir()
     for path in MAKERS[name](folder, random.Random(seed)):
         yield path.read_bytes()
-        assert list(folder.iterdir()) == [path]  # one at a time: they are big
+        assert list(folder.iterdir()) == [path]  # only one exists at a time, since they are large
 
 
 @pytest.mark.parametrize("name", MAKERS)

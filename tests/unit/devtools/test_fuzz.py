@@ -1,7 +1,6 @@
-"""Every target of devtools/fuzz: its corpus and a fixed number of seeded mutations keep the promises of
-`devtools.fuzz.harness`.
+"""Runs every fuzz target on its corpus and on seeded mutations, checking the invariants of `devtools.fuzz.harness`.
 
-The searching that is guided by coverage is `make fuzz` (docs/TESTING.md).
+`make fuzz` does the coverage-guided search (docs/TESTING.md).
 """
 
 from __future__ import annotations
@@ -22,11 +21,11 @@ from devtools.fuzz.mutate import mutations, stretched
 from devtools.fuzz.targets import TARGETS
 from p2pfs.errors import Malformed
 
-# Said of a certificate that another program has made wrong; ours are right (tests/cluster/trouble/test_warnings.py).
+# Only malformed certificates cause this warning. Ours do not (tests/cluster/trouble/test_warnings.py).
 pytestmark = pytest.mark.filterwarnings("ignore:Parsed a serial number")
 INPUTS = 500
 STRETCHED = 6
-"""So many inputs of each target are made long."""
+"""The number of each target's inputs that are extended to a large size."""
 LONG_BYTES = 100_000
 CORPUS_BYTES = 512 * 1024
 
@@ -68,7 +67,7 @@ def test_long_inputs_take_time_and_memory_in_proportion(name: str) -> None:
         try_measured(target, stretched(data, min(LONG_BYTES, target.limit_bytes), chance))
 
 
-# --- the harness can fail ------------------------------------------------------------------------------
+# --- the harness detects failures ---------------------------------------------------------------------
 
 def _refuse(data: bytes) -> None:
     raise Malformed("never right")

@@ -1,4 +1,4 @@
-"""The ports of the nodes that tests start: nobody else takes one, neither before its node listens nor later."""
+"""Tests that ports allocated for test nodes stay reserved, both before and after the node starts listening."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def test_no_port_is_given_twice() -> None:
 def test_another_run_is_not_given_it_and_no_connection_has_it() -> None:
     port = free_port()
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as one:
-        # Unless the system is set to take nearly all ports for connections.
+        # The port is below the ephemeral range, unless that range covers nearly all ports.
         given = min(listener.getsockname()[1], one.getsockname()[1])
         assert port < given or cluster._first_of_the_system() == 65536
     program = (

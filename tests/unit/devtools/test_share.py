@@ -1,4 +1,4 @@
-"""Man pages and completion, as they are installed."""
+"""Checks the man pages and shell completion scripts that are installed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The census of disks that other tests hold p2pfs against: it has to see what is wrong, and only that."""
+"""Tests the disk census that other tests use as ground truth. It must report every fault, and nothing else."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LEAVES = [bytes([number]) * 1000 for number in range(3)]
 
 
 def write(data_dir: Path, name: str, data: bytes) -> Path:
-    """A file where a node would have put it, by no code of p2pfs."""
+    """Write a block file where a node would, without using p2pfs code."""
     path = data_dir / "blocks" / name[:3] / name
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_bytes(data)
@@ -30,12 +30,12 @@ def write(data_dir: Path, name: str, data: bytes) -> Path:
 
 
 def put(data_dir: Path, data: bytes) -> Path:
-    """A block of sha2-256."""
+    """Write a block named by its SHA-256."""
     return write(data_dir, hashlib.sha256(data).hexdigest(), data)
 
 
 def file_of(leaves: list[bytes]) -> tuple[CID, list[Block]]:
-    """A file of these leaves: its root and its branches."""
+    """Build a file from these leaves, and return its root and branch blocks."""
     layout = BalancedLayout(Profile())
     for leaf in leaves:
         layout.add(Link(CID(RAW, multihash(SHA2_256, leaf)), len(leaf), len(leaf)))
@@ -133,7 +133,7 @@ def test_the_catalog_is_read_without_touching_it(tmp_path: Path) -> None:
     books = Catalog(tmp_path / "catalog.sqlite")
     books.merge([Pin(cid, "kept", 3, None, 2, 1, 0, 5, "x"), Pin(cid, "gone", 3, None, 2, 1, 0, 6, "x", True)])
     files = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    assert "catalog.sqlite-wal" in files  # as after a kill: not folded in yet
+    assert "catalog.sqlite-wal" in files  # not checkpointed yet, as after a kill
     records = catalog(tmp_path)
     assert {key[1]: record.removed for key, record in records.items()} == {"kept": False, "gone": True}
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == files

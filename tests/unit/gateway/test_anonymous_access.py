@@ -1,4 +1,4 @@
-"""Status and transfers do not give the CIDs of restricted objects to anonymous callers."""
+"""Tests that status and transfers do not reveal the CIDs of restricted objects to anonymous callers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How much the dashboard asks of a node, however many look and whatever is stored."""
+"""Tests that the dashboard's load on a node is bounded, regardless of the number of viewers, pins and objects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Pin(NamedTuple):
 
 
 class Node:
-    """Has no answers, and pins without end."""
+    """A fake node whose `peers` fails and whose list of pins never ends."""
 
     def peers(self) -> None:
         raise errors.Unreachable("no")
@@ -30,7 +30,7 @@ class Node:
             number += 1
 
     def rows(self, after: RowKey | None = None, **_: Any) -> dict[str, Any]:
-        """One bucket, and objects without end."""
+        """Return one bucket with an endless list of objects."""
         after = after or RowKey("")
         number = after.key.count("a") + 1
         value = f'{{"at":1000,"cid":"{CID}"}}'

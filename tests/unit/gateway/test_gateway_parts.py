@@ -1,4 +1,4 @@
-"""What the gateway decides without a node: ranges, formats, types, and the blocks of a CAR."""
+"""Tests the IPFS gateway logic that needs no node: ranges, formats, content types, and block selection for CARs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an installed copy has besides modules."""
+"""Tests that a built package includes the dashboard's static files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Makes tink.json with Tink for Python, which shares no code with p2pfs, and has it open what p2pfs seals.
+"""Generates tink.json with Tink for Python, which shares no code with p2pfs, and checks that Tink decrypts our output.
 
     python -m venv .tink && .tink/bin/pip install 'tink==1.16.1' 'cryptography>=44.0.1'
     .tink/bin/python tests/vectors/crypt/make.py
@@ -27,18 +27,18 @@ OTHER = SEGMENT - 16
 SIZES = [0, 1, 40, 4096, FIRST - 1, FIRST, FIRST + 1, FIRST + OTHER, FIRST + OTHER + 1, FIRST + 3 * OTHER - 1]
 CONTEXTS = [b"", b"p2pfs 1 index"]
 WHOLE_BYTES = 256
-"""Longer outputs are in the file as a hash."""
+"""Longer ciphertexts are recorded only as a hash."""
 
 
 class Kept(io.BytesIO):
-    """Tink closes what it writes to."""
+    """A buffer that stays readable after Tink closes it."""
 
     def close(self) -> None:
-        """Stay readable."""
+        """Do nothing."""
 
 
 def primitive(key: bytes) -> streaming_aead.StreamingAead:
-    """Tink's AES256_GCM_HKDF_1MB with this key."""
+    """Return Tink's AES256_GCM_HKDF_1MB primitive with this key."""
     template = streaming_aead.streaming_aead_key_templates.AES256_GCM_HKDF_1MB
     form = aes_gcm_hkdf_streaming_pb2.AesGcmHkdfStreamingKeyFormat.FromString(template.value)
     assert form.params.ciphertext_segment_size == SEGMENT and form.params.derived_key_size == 32
@@ -55,7 +55,7 @@ def primitive(key: bytes) -> streaming_aead.StreamingAead:
 
 
 def seal(aead: streaming_aead.StreamingAead, plain: bytes, context: bytes) -> bytes:
-    """Sealed by Tink."""
+    """Encrypt with Tink."""
     out = Kept()
     with aead.new_encrypting_stream(out, context) as stream:
         stream.write(plain)
@@ -63,7 +63,7 @@ def seal(aead: streaming_aead.StreamingAead, plain: bytes, context: bytes) -> by
 
 
 def check_ours(aead: streaming_aead.StreamingAead, key: bytes, plain: bytes, context: bytes) -> None:
-    """Tink opens what p2pfs sealed."""
+    """Check that Tink decrypts what p2pfs encrypts."""
     from p2pfs.crypt import segments
 
     cipher = segments.Cipher(key, segments.new_header(hashlib.sha256(key).digest() + b"prefix!"), context)

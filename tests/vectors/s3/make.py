@@ -1,9 +1,9 @@
-"""Makes signed.json: requests as botocore and minio-py sign them, which share no code with p2pfs.
+"""Generates signed.json: requests signed by botocore and minio-py, which share no code with p2pfs.
 
     python -m venv .oracle && .oracle/bin/pip install 'botocore==1.45.*' minio
     .oracle/bin/python tests/vectors/s3/make.py
 
-Run from the checkout. A case is a request as a server sees it: raw path and query, headers with small names.
+Run from the checkout. A case is a request as a server sees it: raw path and query, and lowercase header names.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ HEADERS = {"Content-Type": "text/plain; charset=utf-8", "x-amz-meta-1": "  one  
 
 
 def requests() -> Iterator[tuple[str, str, dict[str, str]]]:
-    """Method, URL and headers."""
+    """Yield the method, URL and headers of each request to sign."""
     for number, key in enumerate(KEYS):
         yield "GET", f"http://{HOST}/bucket/{quote(key, safe='/~')}", {}
         yield "PUT", f"http://{HOST}/bucket/{quote(key, safe='/~')}", HEADERS if number % 2 else {"x-amz-meta-n": "1"}
@@ -44,21 +44,21 @@ def requests() -> Iterator[tuple[str, str, dict[str, str]]]:
 
 
 def by_botocore(kind: str, signer: Any, method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
-    """What one of botocore's classes makes of it."""
+    """Sign a request with one of botocore's signers."""
     path = urlsplit(url).path
-    of_client = f"{path}/" if path.count("/") == 1 else path  # what botocore's client has version 2 sign
+    of_client = f"{path}/" if path.count("/") == 1 else path  # the path that botocore's client signs in version 2
     request = AWSRequest(method, url, dict(headers), b"", auth_path=of_client)
     signer.add_auth(request)
     prepared = request.prepare()
     sent = {name.lower(): value if isinstance(value, str) else value.decode()
             for name, value in prepared.headers.items()}
-    if "Query" in type(signer).__name__:  # whoever gets the URL sends these, and no others
+    if "Query" in type(signer).__name__:  # a user of the presigned URL sends only the original headers
         sent = {name: value for name, value in sent.items() if name in {key.lower() for key in headers}}
     return case(f"botocore {kind}", method, prepared.url, sent)
 
 
 def by_minio(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
-    """What minio-py makes of it."""
+    """Sign a request in its headers with minio-py."""
     sha256 = "UNSIGNED-PAYLOAD"
     own = {**headers, "Host": HOST, "x-amz-content-sha256": sha256, "x-amz-date": NOW.strftime("%Y%m%dT%H%M%SZ")}
     signed = signer.sign_v4_s3(method=method, url=urlsplit(url), region="US", headers=own, date=NOW,
@@ -67,27 +67,27 @@ def by_minio(method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
 
 
 def by_minio_in_url(method: str, url: str) -> dict[str, Any]:
-    """And of a URL to be shared."""
+    """Presign a URL with minio-py."""
     signed = signer.presign_v4(method=method, url=urlsplit(url), region="us-east-1", date=NOW, expires=600,
                                credentials=MinioCredentials(ACCESS, SECRET))
     return case("minio v4 url", method, signed.geturl(), {})
 
 
 def written_out(url: str) -> str:
-    """As MinIO's clients write parameters without a value: `?uploads=`."""
+    """Add `=` to parameters without a value, as MinIO's clients do: `?uploads=`."""
     path, mark, query = url.partition("?")
     return path + mark + "&".join(part if "=" in part else f"{part}=" for part in query.split("&") if part)
 
 
 def case(by: str, method: str, url: str, headers: dict[str, str]) -> dict[str, Any]:
-    """A row of the file."""
+    """Return one case of signed.json."""
     parts = urlsplit(url)
     sent = {name: value.encode().decode("latin-1") for name, value in {"host": HOST, **headers}.items()}
     return {"by": by, "method": method, "path": parts.path, "query": parts.query, "headers": sent}
 
 
 def main() -> None:
-    """Write the file."""
+    """Write signed.json."""
     who = Credentials(ACCESS, SECRET)
     cases = []
     with (mock.patch.object(auth, "get_current_datetime", return_value=NOW),

@@ -1,4 +1,4 @@
-"""Who gets which rights at an HTTP door, by what a request shows and where it comes from."""
+"""Tests which rights the HTTP gateway grants, depending on a request's credentials and origin."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ COOKIE = "p2pfs-4880=good"
 
 
 class Node:
-    """Knows one token."""
+    """A fake node that accepts one token."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -37,7 +37,7 @@ def rights(
     method: str = "GET", host: str = "127.0.0.1:4880", anonymous: str = "read", names: str = "", scheme: str = "http",
     **headers: str,
 ) -> Right:
-    """What a request gets."""
+    """Return the rights that such a request gets."""
     given = {name.replace("_", "-"): value for name, value in headers.items()}
     builder = EnvironBuilder(method=method, headers={"Host": host, **given}, base_url=f"{scheme}://{host}/")
     node: Any = Node()
@@ -60,7 +60,7 @@ def test_a_token_counts_for_programs_and_a_cookie_for_browsers() -> None:
 
 @pytest.mark.parametrize(("headers", "is_ours"), [
     ({"Origin": "http://127.0.0.1:4880"}, True),
-    ({"Origin": "https://127.0.0.1:4880"}, True),  # a proxy speaks HTTPS for us
+    ({"Origin": "https://127.0.0.1:4880"}, True),  # behind a proxy that terminates TLS
     ({"Origin": "http://127.0.0.1:4880", "Sec_Fetch_Site": "same-origin"}, True),
     ({"Origin": "http://127.0.0.1:4880", "Sec_Fetch_Site": "cross-site"}, False),
     ({"Origin": "http://127.0.0.1:4881"}, False),

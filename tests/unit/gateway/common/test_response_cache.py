@@ -1,4 +1,4 @@
-"""Answers that are given again: to whom, for how long, and to which requests."""
+"""Tests the response cache: who gets cached responses, for how long, and for which requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PATH = f"/ipfs/{FILE}?filename=a.txt"
 
 @pytest.fixture
 def now(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """The clock."""
+    """A fake monotonic clock that the test can advance."""
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
     monkeypatch.setattr(response_cache, "time", clock)
@@ -36,7 +36,7 @@ def _without_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class FakeNode:
-    """Has one file."""
+    """A fake node with one file."""
 
     def __init__(self) -> None:
         self.asked = 0

@@ -1,4 +1,4 @@
-"""Ranges and preconditions, by the sentences of RFC 9110."""
+"""Tests ranges and preconditions against RFC 9110."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which address and scheme a request has behind proxies."""
+"""Tests how the client address and scheme are determined behind proxies."""
 
 from __future__ import annotations
 

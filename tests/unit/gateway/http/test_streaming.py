@@ -1,4 +1,4 @@
-"""Turns of clients that are served by HTTP."""
+"""Tests that a slow HTTP client cannot hold a streaming slot indefinitely."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def test_a_client_on_a_slow_line_does_not_keep_its_turn(monkeypatch: pytest.Monk
     now = [0.0]
 
     def send(data: memoryview, flags: int) -> int:
-        now[0] += 0.2  # never long enough a pause to be one
+        now[0] += 0.2  # too short to count as a stall
         return min(len(data), 20_000)
 
     monkeypatch.setattr(partial_send, "time", SimpleNamespace(monotonic=lambda: now[0]))
@@ -25,5 +25,5 @@ def test_a_client_on_a_slow_line_does_not_keep_its_turn(monkeypatch: pytest.Monk
     content = streaming.Content(lambda start, length: iter([PIECE]), 0, len(PIECE))
     assert not content._turn(sock, len(PIECE))
     assert 0 < len(PIECE) - content.length < len(PIECE)
-    streaming.send(sock, PIECE)  # who has no turn to lose is cut off by silence alone
+    streaming.send(sock, PIECE)  # without a slot to give up, only a stall disconnects a client
     assert now[0] > 10

@@ -1,4 +1,4 @@
-"""Which bucket and key a request names."""
+"""Tests how bucket and key are extracted from a request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checksums of parts give that of the whole."""
+"""Tests the checksum algorithms, and how checksums of parts combine into that of the object."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a request wants to be true of what is there."""
+"""Tests the preconditions of S3 writes and deletes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What S3 clients write of locks."""
+"""Tests parsing of Object Lock headers and XML documents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pages are what a naive listing gives, with few questions to the catalog."""
+"""Tests that pages equal a naive listing and need few queries."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class Row(NamedTuple):
 
 
 class Catalog:
-    """Keys in the order of their bytes, as a database has them."""
+    """A fake row source that sorts keys by their bytes, as the database does."""
 
     def __init__(self, keys: set[str]) -> None:
         self.keys = sorted(key.encode() for key in keys)
@@ -32,7 +32,7 @@ class Catalog:
 
 
 def naive(keys: set[str], wish: ListRequest) -> tuple[list[str], bool]:
-    """All entries of a page in order, and whether there are more."""
+    """Return a page's entries in order, and whether more follow."""
     entries = set()
     for key in keys:
         if key.startswith(wish.prefix):
@@ -97,7 +97,7 @@ def test_a_page_reads_rows_in_proportion_to_its_entries(wish: ListRequest, each:
 
 
 def test_a_key_is_looked_for_with_one_question() -> None:
-    """As the Docker registry does."""
+    """The Docker registry looks up keys this way."""
     catalog = Catalog({f"key{number}" for number in range(50)})
     assert [row.key for row in page(catalog.after, ListRequest("key7", max_entries=1)).rows] == ["key7"]
     assert catalog.questions == 1

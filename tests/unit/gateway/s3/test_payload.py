@@ -1,4 +1,4 @@
-"""The content of a body comes out of every framing, and its end only when all was right."""
+"""Tests that every body framing decodes, and that the final read succeeds only after verification."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ UNSIGNED, SIGNED = "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "STREAMING-AWS4-HMAC-SH
 
 
 class Dripping(io.BytesIO):
-    """A source that gives less than it is asked for."""
+    """A stream that returns short reads."""
 
     def __init__(self, data: bytes, most: int) -> None:
         super().__init__(data)
@@ -38,7 +38,7 @@ def read_all(payload: Payload, size: int = 1 << 20) -> bytes:
 
 
 def chunked(data: bytes, size: int = 50, trailer: str = f"x-amz-checksum-crc32:{CRC32}\r\n\r\n") -> bytes:
-    """As botocore's AwsChunkedWrapper writes it."""
+    """Encode data as botocore's AwsChunkedWrapper does."""
     pieces = [data[at : at + size] for at in range(0, len(data), size)]
     return b"".join(b"%x\r\n%s\r\n" % (len(piece), piece) for piece in pieces) + b"0\r\n" + trailer.encode()
 
@@ -75,7 +75,7 @@ def test_who_stops_at_the_announced_length_has_checked_all() -> None:
     said = {"content-length": str(len(DATA)), "content-md5": md5(b"other")}
     payload = Payload(io.BytesIO(DATA), said)
     assert payload.read(len(DATA) - 1) == DATA[:-1]
-    for _ in range(2):  # nor does it help to ask again
+    for _ in range(2):  # a retry fails too
         with pytest.raises(S3Error, match="BadDigest"):
             payload.read(1)
 
@@ -205,7 +205,7 @@ def test_signed_chunks() -> None:
         payload = Payload(io.BytesIO(body.replace(old, new)), said, key)
         with pytest.raises(S3Error, match="SignatureDoesNotMatch"):
             read_all(payload)
-        with pytest.raises(S3Error):  # it does not help to ask again
+        with pytest.raises(S3Error):  # a retry fails too
             read_all(payload)
     assert code_of(body.replace(b";chunk-signature=" + PLAIN[1].encode(), b""), said, key) == "InvalidRequest"
 

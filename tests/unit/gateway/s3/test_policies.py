@@ -1,4 +1,4 @@
-"""What a bucket's policy says of a request."""
+"""Tests validation and evaluation of bucket policies."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from p2pfs.gateway.s3.policies import decide, is_public, is_public_object, valid
 
 
 def policy(**other: Any) -> str:
-    """One that lets everybody read, but for what is said otherwise."""
+    """Return a public-read policy with the given elements overridden. None removes an element."""
     whole = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::b/*", **other}
     return json.dumps({"Version": "2012-10-17", "Statement": [{k: v for k, v in whole.items() if v is not None}]})
 

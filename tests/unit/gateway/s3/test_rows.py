@@ -1,4 +1,4 @@
-"""What fits into a row."""
+"""Tests the size limits of an object's ledger row."""
 
 from __future__ import annotations
 

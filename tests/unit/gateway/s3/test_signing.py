@@ -1,4 +1,4 @@
-"""Signatures of other programs are right, and what was changed on the way is not (vectors/s3/make.py)."""
+"""Tests that other implementations' signatures verify, and that tampered requests do not (vectors/s3/make.py)."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from p2pfs.gateway.s3.signing import Claim, read_claim
 SIGNED = json.loads((Path(__file__).parents[3] / "vectors/s3/signed.json").read_text())
 NOW = datetime.fromisoformat(SIGNED["now"])
 BY = {case["by"]: case for case in SIGNED["cases"]}
-"""One of each way to sign."""
+"""One case for each signing method."""
 AWS_KEY, AWS_SECRET = "AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
-"""Of Amazon's documentation."""
+"""The example credentials from Amazon's documentation."""
 
 
 def read(case: dict[str, Any], now: datetime = NOW, **changes: Any) -> Claim:
@@ -135,7 +135,7 @@ def test_example_of_a_url_of_version_2() -> None:
         read_claim("GET", "/photos/puppy.jpg", query, {}, datetime.fromtimestamp(1175139621, UTC))
 
 
-# --- claims that cannot be read, or not now ------------------------------------------------------------------------
+# --- malformed, expired and premature signatures -------------------------------------------------------------------
 
 @pytest.mark.parametrize("by", [by for by in BY if "header" in by])
 def test_clocks_may_differ_by_a_quarter_of_an_hour(by: str) -> None:
@@ -203,7 +203,7 @@ def test_a_url_for_one_content_takes_no_other() -> None:
     query = case["query"] + "&X-Amz-Content-Sha256=" + EMPTY
     assert code_of(case, query=query) == "AccessDenied"
     said = {**case["headers"], "x-amz-content-sha256": EMPTY}
-    assert code_of(case, query=query, headers=said) == "SignatureDoesNotMatch"  # it was not signed so
+    assert code_of(case, query=query, headers=said) == "SignatureDoesNotMatch"  # the added parameter is unsigned
 
 
 def test_a_url_is_not_valid_before_its_time() -> None:

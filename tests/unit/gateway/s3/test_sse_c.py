@@ -1,4 +1,4 @@
-"""What is sealed with a client's key is nothing without it, and each range of it opens."""
+"""Tests that SSE-C content is unreadable without its key, and that any range of it decrypts."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from p2pfs.gateway.s3.rows import Object
 MIB = 1024 * 1024
 ANY = CID.parse("bafkqaaa")
 FULL = MIB - HEADER_BYTES - TAG_BYTES
-"""Plain bytes of a first segment."""
+"""The plaintext capacity of the first segment, in bytes."""
 
 
 def headers(secret: bytes, **other: str) -> dict[str, str]:
@@ -40,7 +40,7 @@ def key_of(byte: bytes) -> sse_c.CustomerKey:
 
 
 class Kept:
-    """A node that has one content."""
+    """A fake node that appends everything it stores to one byte string."""
 
     def __init__(self) -> None:
         self.content = b""
@@ -57,7 +57,7 @@ class Kept:
 
 
 def stored(node: Kept, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Object, bytes]:
-    """An object of parts with these sizes."""
+    """Store an object with parts of these sizes. Return it and its plaintext."""
     plain = [random.Random(size).randbytes(size) for size in sizes]
     parts = [
         sse_c.keep(

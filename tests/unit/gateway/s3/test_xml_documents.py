@@ -1,4 +1,4 @@
-"""Documents are what S3 clients write and read."""
+"""Tests serialization and parsing of S3's XML documents."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from p2pfs.gateway.s3 import xml_documents
 from p2pfs.gateway.s3.error_codes import ERROR_CODES, S3Error
 from p2pfs.gateway.s3.xml_documents import NAMESPACE, ChosenPart, Deletion, ObjectIdentifier, document, namer, refusal
 
-# --- out -----------------------------------------------------------------------------------------------------------
+# --- serialization -------------------------------------------------------------------------------------------------
 
 
 @given(st.text("a<&>\"]\0\t\n\r\x1f\x7f\x85\ud800\udfff\ufffe\uffff\U0001f600"))
@@ -48,7 +48,7 @@ def test_names_in_listings() -> None:
         namer("base64")
 
 
-# --- in ------------------------------------------------------------------------------------------------------------
+# --- parsing -------------------------------------------------------------------------------------------------------
 
 def test_delete() -> None:
     body = (f'<?xml version="1.0"?><Delete xmlns="{NAMESPACE}"><Object><Key> a&#10;&lt;</Key><VersionId>null'

@@ -1,4 +1,4 @@
-"""Which pages a bucket's rules let in."""
+"""Tests parsing and matching of a bucket's CORS rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Deletions in a transaction do what they would do one by one, and listings go on after deleted entries."""
+"""Tests that batched deletions equal sequential ones, and that listings resume after deleted entries."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
 class Ledger:
-    """A node's ledger in memory, with the limits of a real one, and one bucket `b`."""
+    """An in-memory ledger with the limits of a real one, and one bucket, `b`."""
 
     def __init__(self, versioning: str = "") -> None:
         self.found: dict[RowKey, Row] = {}
@@ -98,7 +98,7 @@ STEPS = st.lists(st.tuples(STEP, KEYS), max_size=14)
 
 
 def filled(steps: list[tuple[str, str]]) -> tuple[Ledger, list[tuple[str, str]]]:
-    """A bucket with that history, and the keys and version ids that it has had."""
+    """Build a bucket from these steps. Return its ledger and the (key, version ID) pairs to try deleting."""
     ledger, names = Ledger(), [("a", ""), ("b", ""), ("a", "null"), ("a", "unknown")]
     for step, key in steps:
         if step[0].isupper():
@@ -184,7 +184,7 @@ def list_versions(ledger: Ledger, query: dict[str, str]) -> tuple[list[tuple[str
 @example([("Enabled", "a"), ("put", "a"), ("put", "a"), ("delete", "a"), ("put", "b")], 1, False)
 @example([("Enabled", "a"), ("put", "a"), ("Suspended", "a"), ("put", "a")], 1, True)
 def test_deleting_each_page_empties_the_bucket(steps: list[tuple[str, str]], size: int, is_by_entry: bool) -> None:
-    """`is_by_entry`: the client takes the last entry for its marker, which may be the null version."""
+    """With `is_by_entry`, the client uses the last entry as its marker, which may be the null version."""
     ledger, _ = filled([(step.replace("hold", "put"), key.replace("\0", "a")) for step, key in steps])
     everything, _ = list_versions(ledger, {})
     query, listed = {"max-keys": str(size)}, []

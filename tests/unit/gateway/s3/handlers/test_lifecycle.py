@@ -1,4 +1,4 @@
-"""Rules of a lifecycle are kept as they are written, or refused."""
+"""Tests that lifecycle rules are either stored as written or rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pages of uploads together are all of them, however many a key has."""
+"""Tests that paginated listings return every upload, however many a key has."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
 class Shelves:
-    """Keys with so many uploads each."""
+    """A fake backend with the given number of uploads for each key."""
 
     def __init__(self, counts: dict[str, int]) -> None:
         self.begun = {key: [Object(key, 1, 0, id) for id in range(1, count + 1)] for key, count in counts.items()}

@@ -1,4 +1,4 @@
-"""Pages of versions, one after the other, are what a naive listing gives at once."""
+"""Tests that the concatenated pages of a version listing equal a naive listing."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
 
 class Shelves:
-    """Keys with so many versions each; the first one written was the null version."""
+    """A fake backend with the given number of versions for each key. The oldest is the null version."""
 
     def __init__(self, counts: dict[str, int]) -> None:
         self.kept = {
@@ -67,7 +67,7 @@ KEYS = st.dictionaries(st.text("a/b", min_size=1, max_size=3), st.integers(1, 7)
 @given(KEYS, st.integers(1, 5), st.sampled_from(["", "/"]), st.sampled_from(["", "a", "a/"]))
 def test_pages_together_are_all_of_it(counts: dict[str, int], most: int, delimiter: str, prefix: str) -> None:
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(list_versions, "PAGE", 5)  # as many as `most` may be
+        patched.setattr(list_versions, "PAGE", 5)  # the largest value of `most`
         backend, found = Shelves(counts), []
         wish: dict[str, Any] = {"delimiter": delimiter, "prefix": prefix, "max_keys": str(most)}
         while True:

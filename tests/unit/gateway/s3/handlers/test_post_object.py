@@ -1,4 +1,4 @@
-"""Forms of browsers, and the policies that allow them."""
+"""Tests parsing of browser upload forms and evaluation of POST policies."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def part(head: str, content: bytes) -> bytes:
 
 
 def pieces(body: bytes) -> list[bytes]:
-    """Of the file."""
+    """Parse a form and return its file in chunks."""
     form = Form(io.BytesIO(body), TYPE)
     return list(iter(lambda: form.read(1000), b""))
 
