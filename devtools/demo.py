@@ -1,6 +1,6 @@
-"""`make demo`: three nodes on this machine keep a file and a tree, one of them dies, and nothing is lost.
+"""`make demo`: stores a file and a tree on three local nodes, kills one node, and shows that nothing is lost.
 
-Everything is real: three `p2pfs-node` processes that speak TLS to each other, data on this disk, a SIGKILL.
+Nothing is simulated: it uses three `p2pfs-node` processes, TLS, the local disk and SIGKILL.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from devtools.harness.cluster import ROOT, Node, wait_until
 
 FILE_BYTES = 300 * 1024 * 1024
 SHOWN_LINES = 14
-"""Of a longer answer the reader sees the begin and the end, where the verdict is."""
+"""Longer output is cut to its beginning and its end, which has the verdict."""
 
 
 def say(text: str = "") -> None:
-    """A line for the reader."""
+    """Print a line of narration."""
     print(text, flush=True)
 
 
 def run(node: Node, *args: str) -> str:
-    """Show and run a command of the CLI; what it printed."""
+    """Show and run a CLI command, and return its output."""
     say(f"  $ p2pfs-cli --node={node.name} {' '.join(args)}")
     begin = time.monotonic()
     output = node.cli(*args).stdout
@@ -43,7 +43,7 @@ def run(node: Node, *args: str) -> str:
 
 
 def make(node: Node, *words: str) -> str:
-    """Show and run `p2pfs-node init` or `join` for a node, and start it; what the command printed."""
+    """Show and run `p2pfs-node init` or `join`, start the node, and return the command's output."""
     shown = [word if len(word) < 40 else f"{word[:32]}…" for word in words]
     say(f"  $ p2pfs-node {' '.join(shown)} --listen={node.address} && p2pfs-node -c node.ini        (on {node.name})")
     done = node.make(*words)
@@ -54,7 +54,7 @@ def make(node: Node, *words: str) -> str:
 
 
 def make_file(path: Path) -> None:
-    """A file that nobody has seen before."""
+    """Create a file of random bytes."""
     generator = random.Random()
     with path.open("wb") as file:
         for _ in range(FILE_BYTES // (1024 * 1024)):
@@ -62,7 +62,7 @@ def make_file(path: Path) -> None:
 
 
 def is_same_tree(left: Path, right: Path) -> bool:
-    """Same names, same bytes."""
+    """Return whether two trees have the same names and contents."""
     comparison = filecmp.dircmp(left, right, ignore=[])
     if comparison.left_only or comparison.right_only or comparison.funny_files:
         return False
@@ -73,13 +73,13 @@ def is_same_tree(left: Path, right: Path) -> bool:
 
 
 def sha256(path: Path) -> str:
-    """As sha256sum prints it."""
+    """Return a file's SHA-256 in hex."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
 def demo(folder: Path) -> bool:
-    """The whole show; True when everything came back."""
+    """Run the demo, and return whether all data was read back intact."""
     say("p2pfs in one minute: a file store on several machines, with no server in the middle.")
     say(f"This demo plays three machines on this one; their data is in {folder}.\n")
     big, tree = folder / "movie.bin", folder / "project"

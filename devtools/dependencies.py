@@ -1,10 +1,9 @@
-"""What setup.cfg asks for: do the oldest versions work, and is anything known against those that pip takes today?
+"""Checks the requirements in setup.cfg: that their oldest versions work, and that the newest have no known advisories.
 
-    python -m devtools.dependencies lowest [PYTEST ARGUMENT...]   `make lowest`: the fast tests but for those of
-    clusters
-    python -m devtools.dependencies audit                         `make audit-deps`: pip-audit, by PyPI's advisories
+    python -m devtools.dependencies lowest [PYTEST ARGUMENT...]   `make lowest`: fast tests, except cluster tests
+    python -m devtools.dependencies audit                         `make audit-deps`: pip-audit with PyPI's advisories
 
-Each works in an environment of its own below .deps.
+Each uses its own environment below .deps.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ def wanted(extra: str = "") -> list[str]:
 
 
 def environment(name: str, *packages: str) -> Path:
-    """The interpreter of a new environment with these."""
+    """Create an environment with these packages, and return its interpreter."""
     folder = FOLDER / name
     subprocess.run([sys.executable, "-m", "venv", "--clear", folder], check=True)
     python = folder / "bin" / "python"
@@ -37,14 +36,14 @@ def environment(name: str, *packages: str) -> Path:
 
 
 def lowest(arguments: list[str]) -> int:
-    """The tests with the lowest version that each requirement allows, what those need themselves at its newest."""
+    """Run the tests with the lowest allowed version of each requirement, and the newest indirect dependencies."""
     python = environment("lowest", *(line.replace(">=", "==") for line in wanted() + wanted("test")))
     subprocess.run([python, "-m", "pip", "--disable-pip-version-check", "list"], check=True)
     return subprocess.run([python, "-m", "pytest", *(arguments or TESTS)], cwd=ROOT, check=False).returncode
 
 
 def audit() -> int:
-    """1 when a dependency has a known vulnerability, or when nothing can be known about one (--strict)."""
+    """Return 1 if a dependency has a known vulnerability or cannot be audited (--strict)."""
     python = environment("audit", "pip-audit")
     requirements = FOLDER / "requirements.txt"
     requirements.write_text("\n".join(wanted()) + "\n")

@@ -1,15 +1,19 @@
-"""`make kills`: kill -9 at random moments of stores on three nodes; whatever was acknowledged has to be there.
+"""`make kills`: sends SIGKILL at random moments of stores on three nodes, and checks that acknowledged data survives.
 
     python -m devtools.kills [--rounds=1000] [--seed=N] [--keep=DIR] [--json=FILE]
 
-Each round stores a file or a directory through one of three nodes (2 copies, quorum 2), kills one, two or all three
-of them, the client, or both, at a random moment of the store, starts the dead ones again, and then looks: every id
-that was acknowledged is readable and equal (the latest each round, some of the old ones, all of them every 50
-rounds); what was just acknowledged has two copies on disk; no file has a block's name and other bytes; a start leaves
-nothing in `temp`. The seed fixes what is stored, where, who is killed and at which part of the store; how far the
-store is at that moment is up to the machine, so a replay repeats the choices and not every byte.
+Each round stores a file or directory through one of three nodes (2 replicas, quorum 2). At a random moment it kills up
+to three nodes, the client, or both. It restarts the nodes and checks that:
 
-Exit codes: 0 nothing was lost, 1 something was: seed and evidence are printed, and the folder stays.
+- acknowledged CIDs read back intact (the latest and a sample each round, all of them every 50 rounds);
+- the store just acknowledged has two replicas on disk;
+- every block file matches its name;
+- a restart leaves nothing in `temp`.
+
+The seed fixes the content, the nodes and the relative time of the kill. How far the store has got by then depends on
+the machine, so a replay repeats the choices but not the exact state.
+
+Exit codes: 0 if nothing was lost; 1 otherwise, in which case the seed and evidence are printed and the folder is kept.
 """
 
 from __future__ import annotations
@@ -39,23 +43,23 @@ READABLE_S = 60.0
 """After a restart, everything that was acknowledged can be read within this time."""
 COMMAND_S = 90.0
 SAMPLE = 3
-"""Old ids that are read in each round."""
+"""The number of older CIDs that are read in each round."""
 ALL_EVERY = 50
 
 
 class Violation(Exception):
-    """A promise that was not kept; the message says which, and what shows it."""
+    """A guarantee was violated. The message says which one, with the evidence."""
 
 
 class Kept(NamedTuple):
-    """Something that was acknowledged."""
+    """An acknowledged store."""
 
     cid: str
     digest: str
-    """Of the bytes, or of the tree: `tree_digest`."""
+    """The `tree_digest` of its content."""
     is_directory: bool
     number: int
-    """The round that stored it; -1: before the first."""
+    """The round that stored it, or -1 if it was stored before the first."""
 
 
 def tree_digest(path: Path) -> str:
@@ -70,7 +74,7 @@ def tree_digest(path: Path) -> str:
 
 
 def make_source(generator: random.Random, path: Path) -> int:
-    """A file of 0 to 8 MiB, or one time in six a directory of small ones; its bytes."""
+    """Create a file of 0 to 8 MiB or, one time in six, a directory of small files. Return the total size."""
     if generator.random() < 1 / 6:
         sizes = [generator.choice((0, 100, 5000, 70_000, 400_000)) for _ in range(generator.randint(1, 12))]
         for number, size in enumerate(sizes):
@@ -78,7 +82,7 @@ def make_source(generator: random.Random, path: Path) -> int:
             folder.mkdir(parents=True, exist_ok=True)
             (folder / f"{number}.bin").write_bytes(generator.randbytes(size))
         return sum(sizes)
-    # Small ones as often as large ones: most moments of their stores are not those of a large one.
+    # Choose small files as often as large ones, because their stores spend their time in different phases.
     size = generator.randint(0, generator.choice((100_000, 2 * MIB, 8 * MIB)))
     path.write_bytes(generator.randbytes(size))
     return size
@@ -91,21 +95,22 @@ class Kills:
         self.folder = folder
         self.random = random.Random(seed)
         self.read_choices = random.Random(seed)
-        """By itself: what is there to read depends on the machine, and must not change what is stored and killed."""
+        """A separate generator, because what can be read depends on timing and must not affect other choices."""
         self.cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2", repair__sync_interval="1s")
         self.kept: list[Kept] = []
         self.truth = Truth()
         self.start_s = 0.2
-        """What a command takes that does nothing; measured."""
+        """The measured duration of a trivial command."""
         self.store_s = 0.2
-        """What the store of 1 MiB takes, beside the start of the command. Measured at first, then learned: a little
-        more for each that had not ended when it was interrupted, and what it took for each that had."""
+        """The estimated time to store 1 MiB, excluding startup. It is measured first, then raised slightly when a store
+        is interrupted and moved towards the actual time when one finishes.
+        """
         self.figures = dict.fromkeys(
             ("rounds", "acknowledged", "not_acknowledged", "killed_nodes", "killed_clients", "reads", "retried_reads",
              "wrong_bytes", "partial_files", "unreadable", "leftovers"), 0)
 
     def round(self, number: int) -> None:
-        """One store with kills in it, and what has to hold afterwards. Raises Violation."""
+        """Run one store with kills, and check the invariants. Raises Violation."""
         source = self.folder / "source" / f"{number}"
         source.parent.mkdir(exist_ok=True)
         size = make_source(self.random, source)
@@ -117,14 +122,14 @@ class Kills:
         self.figures["rounds"] += 1
         if cid is not None:
             self.kept.append(Kept(cid, digest, source.is_dir(), number))
-            self._check_copies(cid)  # before anybody starts who could make up for what is missing
+            self._check_copies(cid)  # before a restarted node can repair missing replicas
         self._restart(victims)
         self._check_disks()
         self._check_reads(number)
         shutil.rmtree(source) if source.is_dir() else source.unlink()
 
     def store_undisturbed(self, number: int) -> None:
-        """A store of 1 MiB whose bytes must outlive all the kills; how long it takes tells when to kill later ones."""
+        """Store 1 MiB that must survive all kills. Its duration calibrates the timing of later kills."""
         source = self.folder / f"undisturbed-{number}"
         source.write_bytes(self.random.randbytes(MIB))
         begin = time.monotonic()
@@ -136,7 +141,7 @@ class Kills:
     def _store(
         self, through: Node, source: Path, size: int, victims: list[Node], is_client_killed: bool, moment: float
     ) -> str | None:
-        """Store and kill meanwhile; the CID if the store was acknowledged."""
+        """Kill the victims during a store, and return the CID if it was acknowledged."""
         begin = time.monotonic()
         client = subprocess.Popen(
             [sys.executable, str(CLI), f"--node={through.control}", "--json", "-q", "store", str(source)],
@@ -175,7 +180,7 @@ class Kills:
         except RuntimeError as error:
             raise Violation(f"a node does not start after a kill: {error}") from error
         for node in victims:
-            # What another node sends meanwhile is younger.
+            # Files that other nodes have sent since the restart are newer.
             old = [path for path in self._disk(node).leftovers if age_ns(path) < started_ns - SETTLED_NS]
             if old:
                 self.figures["leftovers"] += len(old)
@@ -185,7 +190,7 @@ class Kills:
         return self.truth.disk(node.data_dir, node.name, **how)
 
     def _check_copies(self, cid: str) -> None:
-        # Or a copy that moves meanwhile would be seen neither where it was nor where it is.
+        # Freeze the nodes, or a replica that is moving could be missed on both disks.
         with self.cluster.standing_still():
             root = count_root([self._disk(node) for node in self.cluster], CID.parse(cid))
         if root.fewest < 2:
@@ -203,7 +208,7 @@ class Kills:
             wanted = list(self.kept)
         else:
             wanted = self.kept[-2:] + self.read_choices.sample(self.kept, min(SAMPLE, len(self.kept)))
-        # Each through one node, so that all of them are asked in time.
+        # Read each through one random node, so that all nodes are covered over time.
         through = {node.name: Client(str(node.control), timeout_s=20) for node in self.cluster}
         try:
             for kept in wanted:
@@ -241,7 +246,7 @@ class Kills:
         return tree_digest(target)
 
     def run(self, rounds: int, say_every: int) -> None:
-        """All rounds, and a last look at everything. Raises Violation."""
+        """Run all rounds and a final check of everything. Raises Violation."""
         with self.cluster:
             self.start_s = min(self._command_s() for _ in range(3))
             for number in range(3):
@@ -263,7 +268,7 @@ class Kills:
 
 
 def age_ns(path: Path) -> int:
-    """When the file was written last; now, when it is gone."""
+    """Return the file's mtime, or the current time if it no longer exists."""
     try:
         return path.stat().st_mtime_ns
     except FileNotFoundError:
@@ -271,7 +276,7 @@ def age_ns(path: Path) -> int:
 
 
 def main() -> int:
-    """Run it, and say how it ended."""
+    """Run the test and print the result."""
     parser = argparse.ArgumentParser(
         prog="python -m devtools.kills", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=1000, help="how many (1000; about 25 a minute)")
@@ -279,7 +284,7 @@ def main() -> int:
     parser.add_argument("--keep", type=Path, metavar="DIR", help="work in this new folder, and leave it there")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures as JSON, too")
     wanted = parser.parse_args()
-    # So that a terminated run ends its nodes, too.
+    # Turn SIGTERM into an exception, so that the nodes are stopped too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(130))
     if wanted.keep:
         wanted.keep.mkdir(parents=True)

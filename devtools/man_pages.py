@@ -1,4 +1,4 @@
-"""The man pages, made of the tables that the programs parse and help by; `devtools.write_share` writes them down."""
+"""Generates the man pages from the programs' own usage and option tables. `devtools.write_share` writes them out."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RANKS = (
     "outranks this file. A comment stands on a line of its own, after # or ;."
 )
 PARAGRAPHS = {"Each": "CONFIGURATION", "Exit": "EXIT STATUS"}
-"""Headings of what has none in the usage text, by its first word."""
+"""Headings for the untitled paragraphs of the usage text, by their first word."""
 
 
 def cli() -> Iterator[str]:
@@ -39,7 +39,7 @@ def cli() -> Iterator[str]:
 
 
 def node() -> Iterator[str]:
-    """p2pfs-node(1): the blocks of its usage text, which are lists, commands or paragraphs."""
+    """p2pfs-node(1), built from the lists, commands and paragraphs of its usage text."""
     for block in daemon.USAGE.strip().split("\n\n")[1:]:
         title, _, rest = block.partition(":\n")
         if title in ("Options", "Signals"):
@@ -87,7 +87,7 @@ PAGES: dict[str, tuple[str, Callable[[], Iterable[str]], str]] = {
     "man5/node.ini.5": ("configuration of a p2pfs node", node_ini, "p2pfs-node(1)"),
     "man5/client.ini.5": ("settings of p2pfs-cli, and of programs that use p2pfs", client_ini, "p2pfs-cli(1)"),
 }
-"""By file: what it is about, what is in it, what to read next."""
+"""For each file: its one-line description, the function that generates it, and its SEE ALSO."""
 
 
 # --- man(7) ------------------------------------------------------------------------------------------
@@ -99,14 +99,14 @@ def text(words: str) -> Iterator[str]:
 
 
 def term(name: str, words: str) -> Iterator[str]:
-    """A word with what it means."""
+    """A term and its definition."""
     yield ".TP"
     yield f"\\fB{plain(name)}\\fR"
     yield from list(text(words))[1:]
 
 
 def terms(title: str, entries: Iterable[str]) -> Iterator[str]:
-    """A section of the descriptions of a usage text."""
+    """A section of definitions, taken from entries of a usage text."""
     yield f".SH {title.upper()}"
     for entry in entries:
         name, _, words = entry.strip().partition("  ")
@@ -114,13 +114,13 @@ def terms(title: str, entries: Iterable[str]) -> Iterator[str]:
 
 
 def verbatim(title: str, lines: Iterable[str], heading: str = ".SH") -> Iterator[str]:
-    """Lines as they stand, below a heading if there is one."""
+    """Preformatted lines, below a heading if one is given."""
     yield f"{heading} {title.upper() if heading == '.SH' else title}" if title else ".PP"
     yield from (".nf", *map(plain, textwrap.dedent("\n".join(lines)).splitlines()), ".fi")
 
 
 def plain(line: str) -> str:
-    """Text in which troff finds nothing of its own."""
+    """Escape the characters that are special to troff."""
     for char, escaped in {"\\": "\\e", "-": "\\-", "'": "\\(aq", "`": "\\(ga", "^": "\\(ha", "~": "\\(ti"}.items():
         line = line.replace(char, escaped)
     return f"\\&{line}" if line.startswith(".") else line
@@ -129,13 +129,13 @@ def plain(line: str) -> str:
 # --- whole pages -------------------------------------------------------------------------------------
 
 def body(name: str) -> str:
-    """A page without its first line."""
+    """Return a page without its .TH line."""
     about, parts, further = PAGES[name]
     lines = [".SH NAME", f"{plain(Path(name).stem)} \\- {plain(about)}", *parts(), ".SH SEE ALSO", plain(further)]
     return re.sub(r"(\.S[HS] .*\n)\.PP\n", r"\1", "\n".join(lines)) + "\n"
 
 
 def head(name: str) -> str:
-    """Its first line, which has the date of the last change: today."""
+    """Return a page's .TH line, with today's date."""
     today = datetime.datetime.now(datetime.UTC).date()
     return f'.TH {Path(name).stem.upper()} {name[-1]} {today} "p2pfs {VERSION}"\n'

@@ -1,10 +1,10 @@
-"""Nobody is taken for dead, and nothing grows, however long and hard nodes and CPU are used.
+"""Soak test: checks for false failure detections and shows resource growth under sustained load and CPU contention.
 
     python -m devtools.soak [--minutes 60]
 
-Three nodes, a user at each that stores, fetches and removes without a pause, and twice as many programs that burn CPU
-as there are cores. Prints how often a node suspected another and took it for dead, and the nodes' memory and open
-descriptors in the first and the last tenth of the time. Exit code 1 when anybody was taken for dead.
+Each of three nodes has a client that stores, fetches and removes continuously, while two busy loops per core compete
+for CPU. It prints how often a node was suspected or declared dead, and each node's memory and open descriptors after a
+tenth of the time and at the end. The exit code is 1 if a node was declared dead or an operation failed.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FILE_BYTES = 64 * MIB
 
 
 def user(cluster: Cluster, number: int, folder: Path, end: float, failures: list[str]) -> None:
-    """Store at one node, fetch at the next, remove."""
+    """Repeatedly store on one node, fetch from the next, and remove."""
     here, there = cluster[number], cluster[(number + 1) % 3]
     path = folder / f"file-{number}"
     while time.monotonic() < end and not failures:
@@ -48,7 +48,7 @@ def figures(nodes: list[Node]) -> list[tuple[float, int]]:
 
 
 def soak(folder: Path, seconds: float) -> int:
-    """Run it; the exit code."""
+    """Run the test and return its exit code."""
     failures: list[str] = []
     options = {"cluster__replicas": "2", "storage__gc_grace": "20s", "repair__audit_interval": "20s"}
     with Cluster(folder, 3, **options) as cluster:
@@ -76,7 +76,7 @@ def soak(folder: Path, seconds: float) -> int:
 
 
 def main() -> int:
-    """The command line."""
+    """Parse the arguments and run the test under CPU load."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60.0)
     minutes = parser.parse_args().minutes

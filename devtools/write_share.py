@@ -1,4 +1,4 @@
-"""What an installation puts below `share`, man pages and completion: `make reference` writes it to conf/share."""
+"""Writes the man pages and shell completions that are installed below `share` to conf/share (`make reference`)."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ COMPLETION = {
     "zsh/site-functions/_p2pfs": "zsh",
     "fish/vendor_completions.d/p2pfs-cli.fish": "fish", "fish/vendor_completions.d/p2pfs-node.fish": "fish",
 }
-"""Where the shells look for it; some read a file for each command."""
+"""The shell for each completion file. Some shells read one file per command."""
 
 
 def is_current(name: str) -> bool:
-    """Is this man page as it would be written now? Its date does not count."""
+    """Return whether a man page is up to date, ignoring its date."""
     path = FOLDER / "man" / name
     return path.exists() and path.read_text().partition("\n")[2] == man_pages.body(name)
 
 
 def main() -> None:
-    """Write what has changed."""
+    """Write the completions and the man pages that have changed."""
     files = {
         f"man/{name}": man_pages.head(name) + man_pages.body(name) for name in man_pages.PAGES if not is_current(name)
     }

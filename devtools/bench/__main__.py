@@ -1,10 +1,10 @@
-"""`make bench`: what p2pfs costs, each figure beside the wanted one and a reference taken in the same minute.
+"""`make bench`: measures p2pfs and prints each figure next to its goal and a reference taken in the same minute.
 
     python -m devtools.bench [--runs=N] [--size=MIB] [--json=FILE] [ROW...]
 
-The machine may be noisy and its disk may be slow: trust the ratios. Each figure is the median of the runs, with the
-smallest and the largest. `CPU s` is of all nodes and the client together; `node` and `client` are peaks of resident
-memory in MiB, `node` of the node that had the most. Wanted figures are for the full size (1024).
+The machine may be noisy and its disk slow, so trust the ratios. Each figure is the median of the runs, shown with the
+minimum and maximum. `CPU s` covers all nodes and the client. `node` and `client` are peak resident memory in MiB (for
+`node`, the highest of any node). The goals apply to the full size (1024).
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ SLOW: dict[str, Callable[[Bench], None]] = {
         failover,
     )
 }
-"""Minutes for each run, or more programs to install: only when asked for."""
+"""Benchmarks that take minutes per run or need extra programs. They run only when named."""
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run the rows that are wanted."""
+    """Run the selected benchmarks."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--runs", type=int, default=5, help="runs of each figure (5)")
     parser.add_argument("--size", type=int, default=FULL_MIB, help=f"MiB of the big file ({FULL_MIB})")

@@ -1,4 +1,4 @@
-"""The rows of a node that is under attack: the work of a client that is well behaved, with and without."""
+"""Benchmarks a well-behaved client while its node is under attack, compared with no attack."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FILES = 500
 
 
 def attack(bench: Bench) -> None:
-    """One row for each attack on the first of three nodes, whose client works all the while."""
+    """Add one row per attack on the first of three nodes, whose client keeps working."""
     memory: list[float] = []
     for name in ATTACKS:
         with bench.place() as place, Cluster(place, 3, cluster__replicas="2") as cluster:
@@ -38,7 +38,7 @@ def attack(bench: Bench) -> None:
 
 
 def _work(bench: Bench, cluster: Cluster, place: Path) -> float:
-    """Seconds to store a file and a tree at the first node, to get them at the second, and the file at the first."""
+    """Return the seconds to store a file and a tree on node 0, get both from node 1 and get the file from node 0."""
     place.mkdir()
     file = random_file(place / "file", bench.scaled(FILE_MIB) * MIB)
     tree = small_tree(place / "tree", bench.scaled(FILES, 20))

@@ -1,4 +1,4 @@
-"""Rows of one pass of the audit over very many small blocks on one node; its state is made without storing. Slow."""
+"""Benchmarks one audit pass over many small blocks, written directly to a node's data directory. Slow."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ BLOCKS = 100_000
 
 
 def audit(bench: Bench) -> None:
-    """A pass of the audit, and what else the node does meanwhile."""
+    """Measure an audit pass and the node's responsiveness during it."""
     blocks = bench.scaled(BLOCKS, 100)
     found = [run(bench.folder / f"audit-{number}", blocks) for number in range(bench.runs)]
     memory = max(it.rss_after - it.rss_before for it in found) / MIB
@@ -36,18 +36,18 @@ def audit(bench: Bench) -> None:
 
 
 class Pass(NamedTuple):
-    """What one `audit --wait` cost."""
+    """The cost of one `audit --wait`."""
 
     seconds: float
     cpu_s: float
     rss_before: int
     rss_after: int
     slowest_status_s: float
-    """Asked 20 times a second all along: a hub that is blocked shows here."""
+    """Status is polled 20 times a second, so a blocked event loop shows here."""
 
 
 def run(folder: Path, blocks: int) -> Pass:
-    """A node with that many blocks, one file's leaves, audited once. The folder is gone afterwards."""
+    """Audit a node that holds one file of `blocks` leaves. The folder is removed afterwards."""
     folder.mkdir()
     try:
         with Cluster(folder, 1, storage__scrub_period="365d") as cluster:
@@ -55,7 +55,7 @@ def run(folder: Path, blocks: int) -> Pass:
             node.stop()
             _fill(node.data_dir, blocks)
             node.start()
-            node.cli("audit", "--wait", timeout=1200)  # the one of the start, with what else a start does
+            node.cli("audit", "--wait", timeout=1200)  # wait for the startup audit and other startup work
             before, cpu_s, begin = node.memory(), node.cpu_s(), time.monotonic()
             times: list[float] = []
             is_over = threading.Event()
@@ -83,7 +83,7 @@ def run(folder: Path, blocks: int) -> Pass:
 
 
 def _fill(data_dir: Path, blocks: int) -> None:
-    """Small leaves and the branches above them as files, and the pin. Nothing is synced: it is for one run."""
+    """Write small leaves, their branch blocks and the pin. Blocks are not synced, since they serve only one run."""
     chosen = profile()
     layout = BalancedLayout(chosen)
 

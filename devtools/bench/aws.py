@@ -1,4 +1,4 @@
-"""A large object by the aws command, which sends and fetches it in parts: at the S3 door, and at SeaweedFS's."""
+"""Benchmarks multipart transfers of a large object with the aws command, against p2pfs and SeaweedFS."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ SETTINGS = (
     f"AWS_ACCESS_KEY_ID={ACCESS}", f"AWS_SECRET_ACCESS_KEY={SECRET}", "AWS_DEFAULT_REGION=us-east-1",
     "AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null",
 )
-"""Its whole environment: it looks for nothing in the user's files, or at the address of a cloud."""
+"""The command's whole environment, so that it reads no user files and contacts no cloud metadata service."""
 OBJECT = "s3://bench/big"
 
 
 def aws(bench: Bench) -> None:
-    """Both keep two copies on three nodes. p2pfs gets the PUT at its first node, and the GET at its third."""
+    """Both keep two replicas on three nodes. p2pfs receives the PUT on its first node and the GET on its third."""
     try:
         program = environment("awscli", "aws")
         SeaweedFS.version()

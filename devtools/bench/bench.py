@@ -1,4 +1,4 @@
-"""What all rows share: the sizes, the folder, the clusters, and the table as it grows."""
+"""State and helpers shared by all benchmarks: sizes, the working directory, clusters and the result table."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from devtools.harness.cluster import CLI, Cluster, Node
 from devtools.harness.processes import MIB, Cost, measure
 
 FULL_MIB = 1024
-"""The big file's size that the wanted figures are for; everything else is scaled with it."""
+"""The size of the large file to which the goals apply. All other amounts scale with it."""
 
 WARM_FROM_MIB = 64
 
 
 class Bench:
-    """Runs of one size, in one folder."""
+    """A benchmark session with one file size and one working directory."""
 
     def __init__(self, folder: Path, size_mib: int, runs: int) -> None:
         self.folder = folder
@@ -36,27 +36,27 @@ class Bench:
         print(row, flush=True)
 
     def scaled(self, amount: int, least: int = 1) -> int:
-        """An amount of the full bench, for this size of file."""
+        """Scale an amount of the full-size benchmark to this file size."""
         return max(least, amount * self.size // (FULL_MIB * MIB))
 
     @property
     def file_work(self) -> Work:
-        """Of one run with the big file."""
+        """The work of one run with the large file."""
         return bytes_of_work(self.size)
 
     @property
     def tree_work(self) -> Work:
-        """Of one run with the small files."""
+        """The work of one run with the small files."""
         return files_of_work(self.scaled(10_000, 40))
 
     def warm(self) -> None:
-        """Warm memory, unless the files are so small that it makes no difference: that takes half a minute at first."""
+        """Warm up memory, unless the files are too small for it to matter. The first call takes half a minute."""
         if self.size >= WARM_FROM_MIB * MIB:
             warm_memory(self.folder)
 
     @contextlib.contextmanager
     def place(self) -> Iterator[Path]:
-        """A folder for one run, whose big files are emptied afterwards; the rest of it goes with the bench."""
+        """Yield a directory for one run. Large files are truncated afterwards; the rest is removed at the very end."""
         place = Path(tempfile.mkdtemp(dir=self.folder))
         try:
             yield place
@@ -64,19 +64,19 @@ class Bench:
             empty_big_files(place)
 
     def file(self, place: Path) -> Path:
-        """A big file of new random bytes, and warm memory for what is done with it."""
+        """Warm up memory and create a large file of random bytes."""
         self.warm()
         return random_file(place / "data.bin", self.size)
 
     def tree(self, place: Path) -> Path:
-        """A directory of small files of new random bytes."""
+        """Create a directory of small files of random bytes."""
         return small_tree(place / "tree", int(self.tree_work.amount))
 
 
 def far_cluster(folder: Path) -> Cluster:
-    """Three nodes, two copies, the last with a millionth of the others' capacity: it owns no shard, and has to fetch.
+    """Return three nodes with two replicas. The last has so little capacity that it owns no shard and must fetch.
 
-    It may get a leaf all the same when an owner is too slow: see `leaves_there`.
+    It may still receive a leaf when an owner is too slow; see `leaves_there`.
     """
     cluster = Cluster(folder, 3, cluster__replicas="2", node__capacity="10000")
     cluster[2].options["node.capacity"] = "0.01"
@@ -84,15 +84,15 @@ def far_cluster(folder: Path) -> Cluster:
 
 
 def leaves_there(node: Node, leaf_bytes: int) -> int:
-    """How many leaves are on a node's disk, by the files there and their size."""
+    """Count the leaves on a node's disk, recognizing them by their size."""
     return sum(path.stat().st_size == leaf_bytes for path in node.data_dir.glob("blocks/???/*"))
 
 
 def pids(cluster: Cluster) -> list[int]:
-    """Of the nodes that run."""
+    """Return the PIDs of the running nodes."""
     return [node.process.pid for node in cluster.running() if node.process is not None]
 
 
 def cli(cluster: Cluster, number: int, *args: str, out: int | IO[str] = subprocess.DEVNULL) -> Cost:
-    """A command of the CLI at one node, with what it costs all nodes."""
+    """Run a CLI command against one node and return its cost, including that of all nodes."""
     return measure([sys.executable, str(CLI), f"--node={cluster[number].control}", "-q", *args], pids(cluster), out)

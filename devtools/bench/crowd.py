@@ -1,8 +1,7 @@
-"""The row of 200 clients that get one file at once from three nodes.
+"""Benchmarks 200 clients that download the same file concurrently from three nodes.
 
-The clients are threads of a few processes, each with a connection and a `Client.get` to a file of its own: two hundred
-starts of Python would be most of what is measured. `python -m devtools.bench.crowd SOCKET REF FOLDER COUNT` is one
-process.
+The clients are threads in a few processes, because starting Python 200 times would dominate the measurement. Each has
+its own connection and output file. `python -m devtools.bench.crowd SOCKET REF FOLDER COUNT` runs one such process.
 """
 
 from __future__ import annotations
@@ -27,11 +26,11 @@ PROCESSES = 6
 """Two for each node."""
 FILE_MIB = 64
 ALONE = 3
-"""One client's get is short: it is done so often, and the median counts."""
+"""A single client's get is short, so it is repeated this many times and the median is used."""
 
 
 class Crowd:
-    """Processes that are ready to get one file, some clients each."""
+    """Client processes that are ready to download one file."""
 
     def __init__(self, cluster: Cluster, ref: str, place: Path, clients: int, processes: int) -> None:
         self._processes = []
@@ -47,13 +46,13 @@ class Crowd:
             pass
 
     def get_s(self) -> float:
-        """Seconds until all have it, from the moment that they are told."""
+        """Start the downloads and return the seconds until all have finished."""
         begin = time.monotonic()
         self._tell("get")
         return max(float(word) for word in self._answers("got")) - begin
 
     def check(self, sha256: str) -> None:
-        """Raises RuntimeError when a file is another. Removes the files, ends the processes."""
+        """Verify and remove the files, and wait for the processes. Raises RuntimeError if a file differs."""
         self._tell(sha256)
         for _ in self._answers("right"):
             pass
@@ -68,7 +67,7 @@ class Crowd:
             process.stdin.flush()
 
     def _answers(self, wanted: str) -> list[str]:
-        """What follows the wanted word in each process's line."""
+        """Read a line from each process, check that it starts with `wanted`, and return the last word of each."""
         lines = [process.stdout.readline().split() if process.stdout else [] for process in self._processes]
         if any(line[:1] != [wanted] for line in lines):
             said = "; ".join(" ".join(line) for line in lines)
@@ -77,7 +76,7 @@ class Crowd:
 
 
 def crowd(bench: Bench) -> None:
-    """What all get together, beside what one alone gets."""
+    """Compare the total throughput of all clients with that of a single one."""
     size = bench.scaled(FILE_MIB) * MIB
     together, alone, memory = [], [], []
     for _ in range(bench.runs):
@@ -107,7 +106,7 @@ def _get_s(cluster: Cluster, ref: str, place: Path, clients: int, processes: int
 
 
 def main(socket: str, ref: str, folder: str, count: str) -> None:
-    """One process of the crowd: it says `ready`, `got TIME` and `right`, each when it is told to go on."""
+    """Run one client process. It prints `ready`, `got TIME` and `right`, and waits for a line of input in between."""
     targets = [Path(folder) / str(number) for number in range(int(count))]
     clients = [Client(socket) for _ in targets]
     with ThreadPoolExecutor(len(targets)) as pool:

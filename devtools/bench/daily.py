@@ -1,4 +1,4 @@
-"""Rows of what people do each day with many files and many names."""
+"""Benchmarks everyday operations on many files and many names."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from devtools.harness.cluster import CLI, Cluster, Node
 from devtools.scale.layout import fill_pins
 
 FILES = 100_000
-"""Of 4 KiB, in one directory; and so many names."""
+"""The number of 4 KiB files in the directory, and also the number of names."""
 CHANGED = 10
 TRIES = 5
 
 
 def daily(bench: Bench) -> None:
-    """Store a large directory beside a smaller one, make a copy of it equal again, list names and complete one."""
+    """Store a large and a smaller directory, update a local copy, list names and complete one."""
     names = ("small", "large", "client", "first", "next", "ls", "completion")
     rows: dict[str, list[float]] = {name: [] for name in names}
     count = bench.scaled(FILES, 100)
@@ -55,7 +55,7 @@ def daily(bench: Bench) -> None:
 
 
 def first_line_s(node: Node, *words: str) -> float:
-    """Until a command prints something. Raises RuntimeError when it does not."""
+    """Return the seconds until a command prints its first line. Raises RuntimeError if it prints nothing."""
     begin = time.monotonic()
     command = [sys.executable, str(CLI), *words]
     environment = {**os.environ, "P2PFS_NODE": str(node.control)}

@@ -1,7 +1,7 @@
-"""Rows of three nodes far from each other: a store and a get over links with delay, beside plain TCP on the same links.
+"""Benchmarks store and get over high-latency links between three nodes, compared with plain TCP on the same links.
 
-Both copies of a block are on the first two nodes, so a store at the first sends the file over one link, and a get at
-the last takes it over two.
+Both replicas of each block are on the first two nodes. A store on the first therefore sends the file over one link, and
+a get on the last fetches it over two.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ PLAIN = {
     (1, "all"): "one stream", (MAX_WINDOW, "all"): "streams",
     (LEAST, "each"): "block and answer", (MAX_WINDOW, "each"): "block and answer",
 }
-"""Connections, what each of them waits for, and what that is like. The last two are the least and the widest window."""
+"""Labels by number of connections and acknowledgement mode. The last two match the smallest and largest window."""
 PORT = 4801
 
 
 def delay(bench: Bench) -> None:
-    """Each round trip in turn."""
+    """Measure each round-trip time in turn."""
     for round_trip_ms in ROUND_TRIPS_MS:
         _at(bench, round_trip_ms)
 
@@ -49,7 +49,7 @@ def _at(bench: Bench, round_trip_ms: int) -> None:
                 seconds = plain_s(links.inside(2), links.inside(0), links.ip(2), connections, size // MIB, waits)
                 plain.setdefault((connections, waits), []).append(seconds)
             with far(place, links) as cluster:
-                # Connections are open then, and the way is known: what is measured is the way, not the first seconds.
+                # Warm up the connections and the path estimates, so that the steady state is measured.
                 before = random_file(place / "before.bin", size // 8)
                 cli(cluster, 0, "store", str(before))
                 cli(cluster, 2, "get", before.name, "-o", str(place / "before.back"))
@@ -64,7 +64,7 @@ def _at(bench: Bench, round_trip_ms: int) -> None:
 
 @contextlib.contextmanager
 def distances(round_trip_s: float) -> Iterator[Network]:
-    """Three namespaces as far from each other as that."""
+    """Yield three network namespaces with this round-trip time between them."""
     with Network(3) as links, contextlib.ExitStack() as stack:
         for number in range(3):
             stack.enter_context(links.slow(number, round_trip_s / 2))
@@ -72,7 +72,7 @@ def distances(round_trip_s: float) -> Iterator[Network]:
 
 
 def far(place: Path, links: Network) -> Cluster:
-    """A cluster as `far_cluster` has it, each node in a namespace of its own."""
+    """Return a cluster like `far_cluster`, with each node in its own namespace."""
     cluster = far_cluster(place)
     for number, node in enumerate(cluster):
         node.address = node.options["node.listen"] = f"{links.ip(number)}:{PORT}"

@@ -1,4 +1,4 @@
-"""Rows of encryption in the client: what it costs beside the same without, on one node and in the same minute."""
+"""Benchmarks client-side encryption against plaintext transfers, on one node and in the same minute."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WANTED = Wanted("<=", 1.43, True)
 
 
 def encrypted(bench: Bench) -> None:
-    """A file of fresh random bytes, stored and fetched in clear and encrypted; which goes first changes by run."""
+    """Store and get a random file with and without encryption, alternating the order between runs."""
     plain = [Series("plain store", bench.file_work), Series("plain get", bench.file_work)]
     sealed = [
         Series("one node: encrypted durable store", bench.file_work, "plain store", WANTED),

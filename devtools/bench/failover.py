@@ -1,4 +1,4 @@
-"""Rows of Raft's failover: how long S3 clients wait when the leader is killed, freezes, or has a slow disk."""
+"""Benchmarks Raft failover: how long S3 clients wait when the leader is killed, freezes or has a slow disk."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ NODES = 4
 """One of them is a learner."""
 WATCH_S = 12.0
 Samples = list[tuple[float, float]]
-"""When each request began, counted from the fault, and how long it took."""
+"""The start time of each request, relative to the fault, and its duration."""
 
 
 def failover(bench: Bench) -> None:
-    """One client puts and one gets at each other node, and tries again after 503."""
+    """Run a PUT client and a GET client against each of the other nodes, retrying after 503."""
     for fault in ("killed", "frozen"):
         runs = [_run(bench, fault) for _ in range(bench.runs)]
         for method in ("GET", "PUT"):

@@ -1,4 +1,4 @@
-"""The row of four clients at once on one node: its memory."""
+"""Benchmarks the memory of one node that serves four clients concurrently."""
 
 from __future__ import annotations
 

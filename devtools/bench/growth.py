@@ -1,4 +1,4 @@
-"""Rows of what may not grow with the size of a file: time per byte, memory. Slow."""
+"""Benchmarks what must not grow with file size: time per byte and memory. Slow."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ SPARSE_TIMES = 64
 
 
 def doubling(bench: Bench) -> None:
-    """Time for 2n bytes over time for n, on one node; n is the size, and its double, up to eight times the size.
+    """Compare the time for 2n bytes with that for n on one node, for n from the base size to eight times that.
 
-    Beside it the same of `cp` and `sync`: whether this machine's memory and disk stay as fast as they were. In the
-    column of CPU seconds is their ratio, too.
+    The same ratio for `cp` and `sync` shows whether the machine's memory and disk keep their speed. The CPU column also
+    holds a ratio.
     """
     sizes = [bench.size << number for number in range(DOUBLINGS + 1)]
     runs = [{size: _costs(bench, size) for size in sizes} for _ in range(bench.runs)]
@@ -38,7 +38,7 @@ def doubling(bench: Bench) -> None:
 
 
 def _costs(bench: Bench, size: int) -> dict[str, Cost]:
-    """Of copying, storing and getting a file of that size."""
+    """Return the costs of copying, storing and getting a file of this size."""
     with bench.place() as place, Cluster(place, 1) as cluster:
         bench.warm()
         file = random_file(place / "data.bin", size)
@@ -49,7 +49,7 @@ def _costs(bench: Bench, size: int) -> dict[str, Cost]:
 
 
 def sparse(bench: Bench) -> None:
-    """Memory with a sparse file of 64 times the size: stored, and read to nowhere since it would not fit on a disk."""
+    """Measure memory with a sparse file of 64 times the size. It is read to /dev/null, as it would not fit on disk."""
     small = [_sparse_costs(bench, bench.size) for _ in range(bench.runs)]
     large = [_sparse_costs(bench, SPARSE_TIMES * bench.size) for _ in range(bench.runs)]
     what, reference = f"{SPARSE_TIMES * bench.size / 2**30:g} GiB sparse", f"with {bench.size // MIB} MiB"
@@ -68,7 +68,7 @@ def _sparse_costs(bench: Bench, size: int) -> list[Cost]:
 
 
 def holes(bench: Bench) -> None:
-    """A disk image, nearly all of it a hole, beside its data alone; both without their plain SHA-256."""
+    """Compare a mostly sparse disk image with its data alone, both stored without a whole-file SHA-256."""
     data, size = bench.size // 10, SPARSE_TIMES * bench.size
     rows: dict[str, list[float]] = {"store": [], "get": [], "store alone": [], "get alone": [], "room": []}
     for _ in range(bench.runs):

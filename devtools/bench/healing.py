@@ -1,4 +1,4 @@
-"""Rows of repair: one of five nodes is lost for good while files are read; how long, and what users feel. Slow."""
+"""Benchmarks repair after one of five nodes is lost permanently: its duration and its effect on reads. Slow."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ from p2pfs.core.ipld.cid import CID
 
 NODES = 5
 STORED_BYTES = 2 * 1024 * MIB
-"""Copies counted."""
+"""Including replicas."""
 FILES = 8
 DETECTION_S = 5.0
 OUT_AFTER_S = 10.0
 RATE = 16 * MIB
-"""Per node. All nodes share the disk and two cores here: at the default rate the machine is what is measured."""
+"""Per node. All nodes share one machine, so at the default rate the machine would be the bottleneck."""
 PATIENCE_S = 300.0
 
 
 def heal(bench: Bench) -> None:
-    """One of five nodes that hold 2 GiB is lost for good, while files are read."""
+    """Kill one of five nodes that hold 2 GiB, while files are being read."""
     runs = []
     for _ in range(bench.runs):
         with bench.place() as place:
@@ -43,7 +43,7 @@ def heal(bench: Bench) -> None:
 
 
 class Heal:
-    """What one loss came to."""
+    """One run of the repair benchmark."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -51,7 +51,7 @@ class Heal:
         self._roots: list[CID] = []
 
     def run(self) -> tuple[float, float, float, float]:
-        """(seconds until all is back, seconds by the formula, MB/s of gets before, MB/s of gets meanwhile)."""
+        """Return the measured and the predicted repair time in seconds, and MB/s of gets before and during repair."""
         options = {"cluster__replicas": "2", "cluster__write_quorum": "2", "repair__out_after": f"{OUT_AFTER_S:g}s",
                    "repair__rate": f"{RATE // MIB}MiB"}
         with Cluster(self._folder, NODES, **options) as cluster:
@@ -84,7 +84,7 @@ class Heal:
 
     @contextlib.contextmanager
     def _reading(self, node: Node) -> Iterator[list[float]]:
-        """Files are fetched one after the other while the body runs; the speed of each, in MB/s, as they come."""
+        """Get files in a loop while the block runs. Yields a growing list of their speeds in MB/s."""
         speeds: list[float] = []
         is_over = threading.Event()
 
@@ -106,7 +106,7 @@ class Heal:
             thread.join(60)
 
     def _check(self, living: list[Node]) -> None:
-        """By the disks, once: whatever the nodes say."""
+        """Verify the replica counts on disk, regardless of what the nodes report."""
         disks = [self._truth.disk(node.data_dir) for node in living]
         for root in self._roots:
             if below := count_root(disks, root).below(2, len(disks)):
@@ -122,7 +122,7 @@ def _repaired(nodes: list[Node]) -> float:
 
 
 def _is_at_rest(node: Node) -> bool:
-    """By its audit, every change was seen and no copy is missing anywhere."""
+    """Return whether the node's audit is current and reports no missing replica anywhere."""
     with Client(str(node.control)) as client:
         status = client.status()
     if status.audit is None or status.health is None:

@@ -1,7 +1,7 @@
-"""The row that decides which process serves HTTP: one of its own, as it is, or the node's, as this program has it.
+"""Benchmarks serving HTTP from a separate process, as p2pfs does, against serving it from the node's process.
 
-Run in place of `bin/p2pfs-node`, it is a node whose hub serves HTTP, too, and reads blocks without a socket
-between them. docs/RUNTIME.md says what came of it.
+Run in place of `bin/p2pfs-node`, this module is a node whose event loop also serves HTTP and reads blocks without a
+socket in between. docs/RUNTIME.md has the results.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 if __name__ == "__main__":
     import sys
 
-    sys.path[0] = __file__.rpartition("/devtools/")[0]  # where `devtools` is, not what is beside this file
+    sys.path[0] = __file__.rpartition("/devtools/")[0]  # the repository root, not this file's directory
 
     import p2pfs.patched  # noqa: F401
 
@@ -34,7 +34,7 @@ PROBE_PAUSE_S = 0.02
 
 
 def inside(bench: Bench) -> None:
-    """Both, in turn: one client, many small requests, and how soon the node answers others meanwhile."""
+    """Measure both variants: one large download, many small requests, and the node's latency under load."""
     kinds = {"a process of its own": None, "the node's process": Path(__file__)}
     big = {kind: Series(f"HTTP get, served by {kind}", bench.file_work) for kind in kinds}
     rates: dict[str, list[float]] = {kind: [] for kind in kinds}
@@ -60,7 +60,7 @@ def inside(bench: Bench) -> None:
 
 
 def probe_ms(cluster: Cluster, url: str) -> float:
-    """Milliseconds that the slowest of a hundred questions to the node takes, while many clients download."""
+    """Return the node's p99 request latency in milliseconds while many clients download."""
     words = ["curl", "--no-progress-meter", "--parallel", "--parallel-max", str(CLIENTS), "--parallel-immediate"]
     for _ in range(CLIENTS):
         words += ["--output", "/dev/null", url]
@@ -77,7 +77,7 @@ def probe_ms(cluster: Cluster, url: str) -> float:
 
 
 def main() -> None:
-    """A node that serves HTTP itself."""
+    """Run a node that serves HTTP in its own process."""
     from p2pfs import daemon, green
     from p2pfs.core.ipld.cid import CID
     from p2pfs.gateway.common.authentication import Authenticator

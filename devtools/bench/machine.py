@@ -1,4 +1,4 @@
-"""What this machine does by itself: the references, and what has to be done before anything is timed."""
+"""Reference measurements of the machine itself, and preparations needed before anything is timed."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from devtools.harness.processes import MIB, measure
 
 PART = 4 * MIB
 FREE_BYTES = 3072 * MIB
-"""What stays free of memory that is warm: enough that nobody has to wait for some."""
+"""Memory left free after warming, enough that no allocation has to wait."""
 BIG_BYTES = MIB
-"""What a run leaves that is smaller stays until the bench ends."""
+"""Smaller files that a run leaves behind are kept until the benchmark ends."""
 
 
 def warm_memory(folder: Path) -> None:
-    """Leave little memory free: the rest holds a file without content, which gives way to whoever needs room.
+    """Fill most free memory with the page cache of a sparse file, which the kernel evicts on demand.
 
-    A virtual machine's host takes back what is free for some seconds, and the next touch of such a page is slow: one or
-    two CPU seconds a GiB, for whoever comes first. A machine that has been up for a while has little that is free.
+    A virtual machine's host reclaims pages that stay free for a few seconds. Touching them again costs one or two CPU
+    seconds per GiB, charged to whichever process comes first. A machine that has been up for a while has little free
+    memory.
     """
     path = folder / "warm"
     with path.open("ab") as file:
@@ -35,7 +36,7 @@ def warm_memory(folder: Path) -> None:
 
 
 def random_file(path: Path, size: int) -> Path:
-    """New random bytes, on disk and in the page cache: nothing can be deduplicated, and it is written."""
+    """Create a file of random bytes, which cannot be deduplicated. It is synced and stays in the page cache."""
     generator = random.Random()
     with path.open("wb") as file:
         for offset in range(0, size, PART):
@@ -46,7 +47,7 @@ def random_file(path: Path, size: int) -> Path:
 
 
 def small_tree(path: Path, count: int, size: int = 4096) -> Path:
-    """A directory of so many files of new random bytes, on disk."""
+    """Create and sync a directory of `count` files of random bytes."""
     path.mkdir()
     for number in range(count):
         (path / f"{number:05}").write_bytes(os.urandom(size))
@@ -55,9 +56,9 @@ def small_tree(path: Path, count: int, size: int = 4096) -> Path:
 
 
 def copy_s(source: Path, *, durable: bool = False) -> float:
-    """Seconds of `cp` of a file; `durable`: with `sync` of the copy until it is on disk.
+    """Return the seconds that `cp` takes for a file, plus `sync` of the copy if `durable`.
 
-    The copy is removed before the system gets to write it: it is no load for what comes next.
+    The copy is removed before writeback starts, so that it does not slow the next measurement.
     """
     target = source.with_name(source.name + ".copy")
     seconds = measure(["cp", str(source), str(target)]).seconds
@@ -68,17 +69,17 @@ def copy_s(source: Path, *, durable: bool = False) -> float:
 
 
 def copy_tree_s(source: Path) -> float:
-    """Seconds of `cp -r` of a directory. The copy stays (see `empty_big_files`), and is on disk when this returns."""
+    """Return the seconds that `cp -r` takes. The copy is synced afterwards and kept (see `empty_big_files`)."""
     seconds = measure(["cp", "-r", str(source), f"{source}.copy"]).seconds
     os.sync()
     return seconds
 
 
 def empty_big_files(folder: Path) -> None:
-    """Give the room of all files from BIG_BYTES on below a folder back, and remove nothing.
+    """Truncate all files of at least BIG_BYTES below a directory, without removing any.
 
-    ext4 without a journal looks for inodes that were not freed in the last five minutes, and finds them the more slowly
-    the more files were just removed: one run's thousands would be charged to the next.
+    ext4 without a journal avoids inodes freed in the last five minutes, so allocation slows down after mass removals.
+    Removing one run's files would penalize the next run.
     """
     for parent, _, names in os.walk(folder):
         for name in names:
@@ -89,12 +90,12 @@ def empty_big_files(folder: Path) -> None:
 
 
 def hash_s(source: Path) -> float:
-    """Seconds of `openssl dgst -sha256`; coreutils' own is several times slower than the CPU."""
+    """Return the seconds that `openssl dgst -sha256` takes. The coreutils version is several times slower."""
     return measure(["openssl", "dgst", "-sha256", str(source)]).seconds
 
 
 def loopback_s(size: int) -> float:
-    """Seconds for raw bytes over a loopback socket between two processes: the ceiling of anything that uses one."""
+    """Return the seconds to send raw bytes between two processes over loopback, the limit for any socket transfer."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         script = (

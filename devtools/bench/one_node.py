@@ -1,4 +1,4 @@
-"""Rows of one node: durable store, verified get, and the memory that they take."""
+"""Benchmarks a single node: durable store, verified get, and their memory use."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from devtools.harness.processes import MIB
 
 
 def one(bench: Bench) -> None:
-    """A file of fresh random bytes, stored and fetched on one node."""
+    """Store and get a file of random bytes on one node."""
     store = Series("one node: durable store", bench.file_work, "cp+sync+openssl", Wanted("<=", 1.2, True))
     get = Series("one node: verified get to a new file", bench.file_work, "cp", Wanted("<=", 2.0, True))
     idle, durable_s = [], []

@@ -1,8 +1,8 @@
-"""Blocks by plain TCP, without nodes: what a way can carry, and what is left of it when each block waits for an answer.
+"""Sends blocks over plain TCP, without nodes, to measure a link's capacity and the cost of per-block acknowledgements.
 
-`python -m devtools.bench.plain serve` answers each MiB that comes with a byte, and says `ready` when it listens;
-`python -m devtools.bench.plain ask HOST CONNECTIONS BLOCKS all` sends all blocks of a connection and then waits for all
-answers, with `each` in place of `all` it waits after each block; it prints the seconds.
+`python -m devtools.bench.plain serve` prints `ready` once it listens, and acknowledges each MiB with one byte. `python
+-m devtools.bench.plain ask HOST CONNECTIONS BLOCKS all` sends all blocks, waits for the acknowledgements and prints the
+seconds. With `each` instead of `all`, it waits after every block.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ PORT = 5001
 
 
 def plain_s(receiver: list[str], sender: list[str], host: str, connections: int, blocks: int, waits: str) -> float:
-    """Seconds for so many blocks. `receiver` and `sender`: what their commands begin with (`ip netns exec NAME`)."""
+    """Return the seconds to send the blocks. `receiver` and `sender` are command prefixes (`ip netns exec NAME`)."""
     command = [sys.executable, "-m", "devtools.bench.plain"]
     with subprocess.Popen([*receiver, *command, "serve"], cwd=ROOT, stdout=subprocess.PIPE, text=True) as server:
         try:
@@ -34,7 +34,7 @@ def plain_s(receiver: list[str], sender: list[str], host: str, connections: int,
 
 
 def serve() -> None:
-    """Until it is killed."""
+    """Accept connections and acknowledge blocks until killed."""
     with socket.create_server(("", PORT)) as listener:
         print("ready", flush=True)
         while True:
@@ -53,7 +53,7 @@ def _answer(connection: socket.socket) -> None:
 
 
 def ask(host: str, connections: int, blocks: int, waits: str) -> float:
-    """Seconds from when all are connected to the last answer."""
+    """Return the seconds from when all connections are open until the last acknowledgement."""
     left = iter(range(blocks))
     sockets = [socket.create_connection((host, PORT)) for _ in range(connections)]
     threads = [threading.Thread(target=_send, args=(each, left, waits == "each")) for each in sockets]

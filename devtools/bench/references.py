@@ -1,4 +1,4 @@
-"""Rows about this machine, and about what needs no node."""
+"""Benchmarks that need no node: loopback throughput and computing a CID."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from devtools.harness.processes import measure
 
 
 def loopback(bench: Bench) -> None:
-    """Raw bytes between two processes."""
+    """Measure raw loopback throughput between two processes."""
     values = [bench.file_work.amount / loopback_s(bench.size) for _ in range(bench.runs)]
     bench.add(Row("(raw loopback, one connection)", "MB/s", values))
 
 
 def ids(bench: Bench) -> None:
-    """`id` of a file, without a node."""
+    """Measure the `id` command on a file."""
     series = Series("id of a file", bench.file_work, "openssl")
     with bench.place() as place:
         file = bench.file(place)

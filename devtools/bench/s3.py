@@ -1,4 +1,4 @@
-"""Rows of the S3 door: small objects by many clients, and a listing out of many."""
+"""Benchmarks the S3 gateway: small objects from many clients, and listings of a large bucket."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from p2pfs.gateway.s3.rows import OBJECT, to_object
 
 CLIENTS = 32
 LEAST = {"PUT": 1000, "GET": 2000}
-"""Objects a second that are wanted."""
+"""Goals in objects per second."""
 SMALL_BYTES = 4096
 LISTS = 30
 MAX_PUTS = 5000
-"""A second: so many are signed beforehand."""
+"""Per second. This many requests are signed in advance."""
 SCRIPT = """
 local heads, number = {{}}, 0
 for head in io.open("{heads}"):read("*a"):gmatch("[^|]+") do heads[#heads + 1] = head end
@@ -40,7 +40,7 @@ BODY = f'string.format("%012d", number) .. string.rep("x", {SMALL_BYTES - 12})'
 
 
 def s3(bench: Bench) -> None:
-    """Small objects on three nodes with two copies, all through the first; beside SeaweedFS, where that is."""
+    """Measure small objects through the first of three nodes with two replicas, and SeaweedFS if it is installed."""
     rates, costs, references = (collections.defaultdict[str, list[float]](list) for _ in range(3))
     for _ in range(bench.runs):
         with bench.place() as place, serving(place / "nodes") as (cluster, ports):
@@ -59,7 +59,7 @@ def s3(bench: Bench) -> None:
 
 
 def lists(bench: Bench) -> None:
-    """Pages out of a million keys in a thousand folders, which have just come."""
+    """Measure listing pages of a million newly written keys in a thousand folders."""
     with bench.place() as place, serving(place / "nodes") as (cluster, ports):
         door = S3Client(ports[:1])
         door("PUT", "/bench")
@@ -72,9 +72,9 @@ def lists(bench: Bench) -> None:
 
 
 def small(bench: Bench, place: Path, daemons: list[int], port: int, method: str) -> tuple[float, float]:
-    """Requests a second, and CPU seconds of all nodes for a thousand of them.
+    """Return requests per second, and the nodes' CPU seconds per thousand requests.
 
-    Each PUT has a new key and new content; GETs go through all that these left.
+    Each PUT has a new key and new content. The GETs cycle through the objects that the PUTs created.
     """
     door, seconds = S3Client([port]), bench.scaled(20)
     keys = [f"small/{number}" for number in range(MAX_PUTS * seconds)] if method == "PUT" else listed(door, "small/")
@@ -88,13 +88,13 @@ def small(bench: Bench, place: Path, daemons: list[int], port: int, method: str)
 
 
 def head(door: S3Client, port: int, method: str, path: str) -> str:
-    """Of a signed request for a small object."""
+    """Return the request line and headers of a signed request for a small object."""
     fields = door.sign(port, method, path) | ({"content-length": str(SMALL_BYTES)} if method == "PUT" else {})
     return "\r\n".join([f"{method} {path} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "\r\n"])
 
 
 def listed(door: S3Client, prefix: str) -> list[str]:
-    """All keys that begin so."""
+    """Return all keys with this prefix."""
     keys = [prefix]
     while page := door("GET", "/bench", query={"prefix": prefix, "marker": keys[-1]}).texts("}Key"):
         keys += page
@@ -102,7 +102,7 @@ def listed(door: S3Client, prefix: str) -> list[str]:
 
 
 def fill(cluster: Cluster, count: int) -> int:
-    """Make copies of one object, by the thousand; their number."""
+    """Create copies of one object in batches of a thousand, and return their number."""
     at = 0
     with NodeClient(str(cluster[0].control)) as node:
         model = to_object(node.rows(after=RowKey(OBJECT, "bench", "small/"), limit=1)["rows"][0])
@@ -114,13 +114,13 @@ def fill(cluster: Cluster, count: int) -> int:
 
 
 def list_ms(port: int, count: int) -> float:
-    """Median time of a page of a thousand keys, from anywhere among so many."""
+    """Return the median milliseconds to list a page of a thousand keys, sampled across all `count` keys."""
     starts = range(0, count - 1000, count // LISTS)
     return statistics.median(page_ms(S3Client([port]), {"start-after": key_of(at)}, "}Key", 1000) for at in starts)
 
 
 def page_ms(door: S3Client, query: dict[str, str], entry: str, entries: int) -> float:
-    """The time of one page of what `fill` made. Raises RuntimeError unless it has so many such entries."""
+    """Return the milliseconds to list one page. Raises RuntimeError unless it has the expected number of entries."""
     begin = time.monotonic()
     answer = door("GET", "/bench", query={"list-type": "2", "prefix": "many/", **query})
     seconds = time.monotonic() - begin
@@ -130,5 +130,5 @@ def page_ms(door: S3Client, query: dict[str, str], entry: str, entries: int) -> 
 
 
 def key_of(number: int) -> str:
-    """Of one of many objects."""
+    """Return the key of the object with this number."""
     return f"many/{number // 1000:06}/{number % 1000:03}"

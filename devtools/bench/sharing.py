@@ -1,4 +1,4 @@
-"""Rows on XFS, where a stored file and its blocks share their room."""
+"""Benchmarks on XFS, where a stored file and its blocks share disk space through reflinks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from devtools.harness.processes import MIB, measure
 
 
 def shared(bench: Bench) -> None:
-    """Store and get of a file on the disk of the node's data."""
+    """Store and get a file on the file system of the node's data directory."""
     store = Series("XFS: durable store", bench.file_work, "cp+sync+dgst", Wanted("<=", 0.6, True))
     get = Series("XFS: verified get to a new file", bench.file_work, "cp+sync", Wanted("<=", 0.5, True))
     room = []
@@ -33,7 +33,7 @@ def shared(bench: Bench) -> None:
 
 
 def copy(file: Path) -> float:
-    """Seconds of a copy that shares nothing, until it is on the disk; it is gone afterwards."""
+    """Return the seconds to copy and sync a file without reflinks. The copy is removed afterwards."""
     target, before = file.with_name("copy"), used(file.parent)
     seconds = sum(measure(command).seconds for command in (
         ["cp", "--reflink=never", str(file), str(target)], ["sync", str(target)],

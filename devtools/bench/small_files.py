@@ -1,4 +1,4 @@
-"""Rows of 10,000 files of 4 KiB, kept as one directory."""
+"""Benchmarks storing and getting a directory of 10,000 files of 4 KiB."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ FILE_BYTES = 4096
 
 
 def small(bench: Bench) -> None:
-    """On one node, and on three."""
+    """Measure on one node and on three."""
     files = f"{bench.tree_work.amount:,.0f} x 4 KiB"
     _one(bench, files)
     _three(bench, files)

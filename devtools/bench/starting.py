@@ -1,4 +1,4 @@
-"""Rows of what has to happen before anything does: a node's start, a command's start."""
+"""Benchmarks the startup time of a node and of a CLI command."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from devtools.harness.processes import measure
 
 
 def ready(bench: Bench) -> None:
-    """From the start of a node in an empty folder to its READY."""
+    """Measure the time from starting a node in an empty directory until it reports READY."""
     values = []
     for _ in range(bench.runs):
         with bench.place() as place:
@@ -22,10 +22,10 @@ def ready(bench: Bench) -> None:
 
 
 def overhead(bench: Bench) -> None:
-    """What a command costs before it does anything."""
+    """Measure the fixed overhead of a command."""
     values, python = [], []
     with bench.place() as place, Cluster(place, 1) as cluster:
-        cluster[0].cli("audit", "--wait")  # before the first one `status` is not healthy, and exits 1
+        cluster[0].cli("audit", "--wait")  # until the first audit, `status` is unhealthy and exits 1
         for _ in range(5 * bench.runs):
             python.append(1000 * measure([sys.executable, "-c", "pass"]).seconds)
             values.append(1000 * cli(cluster, 0, "status").seconds)

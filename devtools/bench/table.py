@@ -1,4 +1,4 @@
-"""A table of figures, each judged against the wanted one and put beside a reference."""
+"""The benchmark's result table, in which each figure is compared with a goal and a reference."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ WANTED = {"<": float.__lt__, "<=": float.__le__, ">": float.__gt__, ">=": float.
 
 
 class Wanted(NamedTuple):
-    """What a figure should come to."""
+    """The goal for a figure."""
 
     sign: str
     bound: float
     times_reference: bool = False
-    """The bound is for the time, in times of the reference's."""
+    """Whether the bound is a multiple of the reference's time."""
 
     def __str__(self) -> str:
         return f"{self.sign} {self.bound:g}" + (" x ref's time" if self.times_reference else "")
@@ -26,7 +26,7 @@ class Wanted(NamedTuple):
 
 @dataclass(frozen=True)
 class Row:
-    """A line of the table: a value and, where there is a reference, a reference value for each run."""
+    """A row of the table, with a value and optionally a reference value for each run."""
 
     what: str
     unit: str
@@ -35,22 +35,22 @@ class Row:
     reference: str = ""
     reference_values: Sequence[float] = ()
     cpu_s: Sequence[float] = ()
-    """Of all processes, for each run."""
+    """CPU seconds of all processes, for each run."""
     cpu_per: str = ""
-    """What `cpu_s` is spent on: a GiB, or 1000 files."""
+    """The amount of work that `cpu_s` refers to: a GiB or 1000 files."""
     node_mib: float | None = None
-    """The most that a node had in any run."""
+    """The highest peak memory of any node in any run."""
     client_mib: float | None = None
     note: str = field(default="")
 
     @property
     def median(self) -> float:
-        """The figure."""
+        """The median of the runs."""
         return statistics.median(self.values)
 
     @property
     def time_ratio(self) -> float | None:
-        """Median of the runs' times in times of their references': of rates the other way round."""
+        """The median ratio of each run's time to its reference's time. Rates are inverted."""
         if not self.reference_values:
             return None
         pairs = list(zip(self.values, self.reference_values, strict=True))
@@ -58,19 +58,19 @@ class Row:
 
     @property
     def is_met(self) -> bool | None:
-        """Whether the wanted figure is reached; None where none is wanted."""
+        """Whether the goal is met, or None if there is none."""
         if self.wanted is None:
             return None
         figure = self.time_ratio if self.wanted.times_reference else self.median
         return figure is not None and bool(WANTED[self.wanted.sign](float(figure), float(self.wanted.bound)))
 
     def as_json(self) -> dict[str, Any]:
-        """All of it, for machines."""
+        """Return the row as JSON-compatible data."""
         return {**asdict(self), "wanted": str(self.wanted) if self.wanted else None,
                 "median": self.median, "time_ratio": self.time_ratio, "is_met": self.is_met}
 
     def cells(self) -> list[str]:
-        """One text for each column of `HEAD`."""
+        """Return the text of each column in `HEAD`."""
         cpu = f"{statistics.median(self.cpu_s):.3g} / {self.cpu_per}" if self.cpu_s else ""
         return [
             self.what, f"{self.median:.4g}", self.unit, f"{min(self.values):.4g}..{max(self.values):.4g}",
@@ -90,11 +90,11 @@ class Row:
 
 HEAD = ["what", "median", "unit", "min..max", "wanted", "", "CPU s", "node", "client", "reference", ""]
 WIDTHS = [-50, 7, -8, -15, -18, -6, -17, 6, 6, -40, 0]
-"""Of the columns; negative ones stand at the left. Memory is in MiB."""
+"""Column widths. Negative ones are left-aligned. Memory is in MiB."""
 
 
 def line(cells: list[str]) -> str:
-    """The columns beneath each other."""
+    """Format the cells as one line of aligned columns."""
     texts = [cell.rjust(width) if width > 0 else cell.ljust(-width) for cell, width in zip(cells, WIDTHS, strict=True)]
     return "  ".join(texts).rstrip()
 
@@ -104,7 +104,7 @@ def _mib(value: float | None) -> str:
 
 
 class Work(NamedTuple):
-    """How much one run does, and what its figures are counted in."""
+    """The amount of work in one run, and the units of its figures."""
 
     amount: float
     unit: str
@@ -113,17 +113,17 @@ class Work(NamedTuple):
 
 
 def bytes_of_work(count: int) -> Work:
-    """Megabytes a second, and CPU seconds for a GiB."""
+    """Return work measured in MB/s and CPU seconds per GiB."""
     return Work(count / 1e6, "MB/s", count / 2**30, "GiB")
 
 
 def files_of_work(count: int) -> Work:
-    """Files a second, and CPU seconds for 1000 files."""
+    """Return work measured in files per second and CPU seconds per 1000 files."""
     return Work(count, "files/s", count / 1000, "1000 files")
 
 
 class Series:
-    """The runs of one job, as they come, and the row that they give."""
+    """Collects the runs of one job and turns them into a row."""
 
     def __init__(self, what: str, work: Work, reference: str = "", wanted: Wanted | None = None) -> None:
         self.what = what
@@ -134,23 +134,23 @@ class Series:
         self.reference_s: list[float] = []
 
     def add(self, cost: Cost, reference_s: float | None = None) -> None:
-        """One run, and the seconds that the reference took just before."""
+        """Record one run, and the seconds that the reference took just before it."""
         self.costs.append(cost)
         if reference_s is not None:
             self.reference_s.append(reference_s)
 
     @property
     def cpu_s(self) -> list[float]:
-        """Of all processes, for each GiB or 1000 files."""
+        """CPU seconds of all processes per GiB or 1000 files, for each run."""
         return [cost.cpu_s / self.work.cpu_amount for cost in self.costs]
 
     @property
     def node_mib(self) -> list[float]:
-        """The peak of the node that had the most, for each run."""
+        """The highest peak memory of any node, for each run."""
         return [cost.daemon_mib for cost in self.costs]
 
     def row(self, note: str = "") -> Row:
-        """The line of the table."""
+        """Return the table row."""
         amount, unit, _, cpu_per = self.work
         return Row(
             self.what, unit, [amount / cost.seconds for cost in self.costs], self.wanted, self.reference,

@@ -1,4 +1,4 @@
-"""Rows of three nodes that keep two copies and speak TLS."""
+"""Benchmarks three nodes with two replicas and TLS."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RANGES = 100
 
 
 def three(bench: Bench) -> None:
-    """All nodes alike: store at one, get at another, where a third of the leaves is missing."""
+    """Store on one of three equal nodes and get from another, which lacks a third of the leaves."""
     store = Series("three nodes, 2 copies, TLS: durable store", bench.file_work, "cp+sync", Wanted(">=", 250))
     get = Series("three nodes: get where a third is missing", bench.file_work, "cp")
     for _ in range(bench.runs):
@@ -33,7 +33,7 @@ def three(bench: Bench) -> None:
 
 
 def far(bench: Bench) -> None:
-    """The last node owns nothing, so that it has to fetch all of it: a file, and single bytes of one."""
+    """Get a file and single bytes from a node that owns nothing, and so must fetch everything."""
     get = Series("three nodes: get at a node without any leaf, TLS", bench.file_work, "cp", Wanted(">=", 400))
     first_ms, there = [], 0
     for _ in range(bench.runs):
@@ -51,7 +51,7 @@ def far(bench: Bench) -> None:
 
 
 def _range_ms(client: Client, name: str, size: int) -> float:
-    """Median time to one byte, each in another leaf, around the middle of the file."""
+    """Return the median milliseconds to read one byte, each from a different leaf near the middle of the file."""
     leaves = size // LEAF_BYTES
     wanted = range(max(0, leaves // 2 - RANGES // 2), min(leaves, leaves // 2 + RANGES // 2))
     times = []

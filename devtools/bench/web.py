@@ -1,4 +1,4 @@
-"""Rows of the HTTP door: files beside nginx with the same ones, many clients, idle ones, and what it costs unused."""
+"""Benchmarks the HTTP gateway: downloads compared with nginx, many clients, idle clients, and its cost when unused."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ http {{
 
 @contextlib.contextmanager
 def nginx(folder: Path, *files: Path) -> Iterator[str]:
-    """nginx with links to these files; the URL that they are below. Raises RuntimeError where it is not installed."""
+    """Serve these files with nginx and yield the base URL. Raises RuntimeError if a needed program is missing."""
     for program, package in (("nginx", "nginx-light"), ("curl", "curl"), ("wrk", "wrk")):
         if shutil.which(program) is None:
             raise RuntimeError(f"{program} is needed: apt-get install {package}")
@@ -64,18 +64,18 @@ def _answers(port: int) -> bool:
 
 
 def url_of(cluster: Cluster, number: int = 0) -> str:
-    """Where a node's HTTP door is."""
+    """Return the URL of a node's HTTP gateway."""
     with Client(str(cluster[number].control)) as client:
         return client.token(role="read", expires_s=60).url.rstrip("/")
 
 
 def store(cluster: Cluster, file: Path) -> str:
-    """The path of a stored file behind the door."""
+    """Store a file and return its path on the gateway."""
     return f"/ipfs/{cluster[0].json('store', str(file))[0]['cid']}"
 
 
 def http(bench: Bench) -> None:
-    """A big file by curl, a small one by many connections, and clients that only wait."""
+    """Measure a large file with curl, a small one over many connections, and idle connections."""
     big = Series("HTTP: get by curl to a new file, verified", bench.file_work, "nginx", Wanted("<=", 1.67, True))
     beside_filer = Series("the same beside SeaweedFS's filer", bench.file_work, "SeaweedFS", Wanted("<", 1, True))
     rates, their_rates, slowest, busy, idle = [], [], [], [], []
@@ -85,14 +85,14 @@ def http(bench: Bench) -> None:
             file, small = bench.file(place), random_file(place / "small.bin", SMALL_BYTES)
             with nginx(place / "nginx", file, small) as theirs:
                 ours, path, small_path = url_of(cluster), store(cluster, file), store(cluster, small)
-                curl(f"{ours}{small_path}", place / "first")  # the process of the door starts
+                curl(f"{ours}{small_path}", place / "first")  # starts the gateway process
                 pids = [process.pid for process in [cluster[0].process] if process is not None]
                 reference_s = curl(f"{theirs}/{file.name}", place / "theirs").seconds
                 big.add(curl(f"{ours}{path}", place / "ours", pids), reference_s)
                 if has_seaweedfs:
                     filer_s = by_filer(place, file, bench.warm)
                     bench.warm()
-                    curl(f"{ours}{path}", Path(os.devnull))  # theirs was written just now, and is in memory
+                    curl(f"{ours}{path}", Path(os.devnull))  # warm the cache: SeaweedFS's copy is in memory too
                     beside_filer.add(curl(f"{ours}{path}", place / "again", pids), filer_s)
                 their_rates.append(wrk(f"{theirs}/{small.name}")[0])
                 rate, p99_ms = wrk(f"{ours}{small_path}")
@@ -110,7 +110,7 @@ def http(bench: Bench) -> None:
 
 
 def is_installed(peer: type[Peer]) -> bool:
-    """Can it be started here? If not, the command that installs it is said."""
+    """Return whether the competitor is installed. If not, print the command that installs it."""
     try:
         peer.version()
     except Missing as missing:
@@ -120,7 +120,7 @@ def is_installed(peer: type[Peer]) -> bool:
 
 
 def by_filer(place: Path, file: Path, warm: Callable[[], None]) -> float:
-    """Seconds of a GET of the file from SeaweedFS's filer, with warm memory."""
+    """Return the seconds to GET the file from SeaweedFS's filer, with warm memory."""
     (place / "seaweedfs").mkdir()
     with SeaweedFS(place / "seaweedfs") as filer:
         filer.store(file)
@@ -130,13 +130,13 @@ def by_filer(place: Path, file: Path, warm: Callable[[], None]) -> float:
 
 
 def curl(url: str, target: Path, daemons: list[int] | None = None) -> Cost:
-    """One GET into a new file, on a disk that has nothing else to write."""
+    """Sync the disks, then measure one GET into a new file."""
     os.sync()
     return measure(["curl", "--silent", "--fail", "--output", str(target), url], daemons or [])
 
 
 def wrk(url: str, connections: int = 64, seconds: int = WRK_S, *more: str) -> tuple[float, float]:
-    """Requests a second, and milliseconds that the slowest of a hundred took. Raises RuntimeError for wrong answers."""
+    """Return requests per second and the p99 latency in milliseconds. Raises RuntimeError if any request failed."""
     words = [*WRK, str(seconds), "--connections", str(connections), *more, url]
     said = subprocess.run(words, capture_output=True, text=True, check=True, timeout=seconds + 60).stdout
     if "Non-2xx" in said or "Socket errors" in said:
@@ -148,7 +148,7 @@ def wrk(url: str, connections: int = 64, seconds: int = WRK_S, *more: str) -> tu
 
 
 def while_storing(cluster: Cluster, file: Path, url: str) -> float:
-    """Milliseconds of the slowest of a hundred gets, while the node stores as fast as it can."""
+    """Return the p99 GET latency in milliseconds while the node stores a file at full speed."""
     other = random_file(file.with_name("other.bin"), file.stat().st_size)
     storing = threading.Thread(target=cli, args=(cluster, 0, "store", str(other)))
     storing.start()
@@ -159,7 +159,7 @@ def while_storing(cluster: Cluster, file: Path, url: str) -> float:
 
 
 def idle_mib(node: int, url: str) -> float:
-    """What clients that connected, asked once and wait add to the node's family."""
+    """Return the memory that idle connections, after one request each, add to the node and its child processes."""
     host, _, port = url.partition("://")[2].partition(":")
     before = peak_mib(node)
     clients = [socket.create_connection((host, int(port)), 10) for _ in range(IDLE)]
@@ -175,7 +175,7 @@ def idle_mib(node: int, url: str) -> float:
 
 
 def unused(bench: Bench) -> None:
-    """What the door adds to a node that nobody asks by HTTP: start and memory."""
+    """Measure what an unused gateway adds to a node's startup time and memory."""
     start, start_without, memory, memory_without = [], [], [], []
     for _ in range(5 * bench.runs):
         for options, times, sizes in ((READING, start, memory), ({}, start_without, memory_without)):

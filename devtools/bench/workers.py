@@ -1,11 +1,11 @@
-"""Rows of one process with threads beside two processes: what worker processes could win on this machine at most.
+"""Benchmarks one threaded process against two processes, for an upper bound on what worker processes could gain.
 
-Leaves: each process takes its share of a file's, with the job that a node gives to a thread: read, hash, write, sync.
-All write into one data directory, each with a `DiskStore` of its own, so that none knows what the others count or
-write; a node could not use them like that. Nodes: two share nothing at all, and each stores a half. Either is more than
-workers that share one block store, its account and its locks can reach.
+In the leaf benchmark, each process reads, hashes, writes and syncs its share of a file's leaves, as a node's threads
+do. All write to one data directory through separate `DiskStore` objects with no shared accounting, which a real node
+could not do. In the node benchmark, two independent nodes each store half of the data. Both exceed what workers that
+share a block store and its locks could reach.
 
-`python -m devtools.bench.workers DATA_DIR FILE NUMBER COUNT THREADS` is one process of the leaves.
+`python -m devtools.bench.workers DATA_DIR FILE NUMBER COUNT THREADS` runs one process of the leaf benchmark.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from devtools.harness.cluster import ROOT, Cluster
 from devtools.harness.processes import MIB, cpu_s, peak_mib
 
 THREADS = 8
-"""As many as a node has; two processes have half of them each."""
+"""The same as in a node. With two processes, each gets half."""
 BUFFERS = 16
-"""Leaves in work at once, of all processes together: as many as a node's store has."""
+"""Leaves in flight across all processes, the same as for a store on a node."""
 PROCESSES = 2
 
 
 class Run(NamedTuple):
-    """What one run took; CPU and memory are of all processes."""
+    """The cost of one run. CPU and memory cover all processes."""
 
     seconds: float
     cpu_s: float
@@ -43,7 +43,7 @@ class Run(NamedTuple):
 
 
 def workers(bench: Bench) -> None:
-    """Leaves of a file, a file at nodes, small files at nodes."""
+    """Compare writing leaves, storing a file and storing small files."""
     _compare(bench, "leaves of a file: threads", bench.file_work, lambda count: _leaves(bench, count))
 
     def file(place: Path, count: int) -> Path:
@@ -58,7 +58,7 @@ def workers(bench: Bench) -> None:
 
 
 def _compare(bench: Bench, what: str, work: Work, run: Callable[[int], Run]) -> None:
-    """Both by turns."""
+    """Alternate between one process and several, and add a row for each."""
     runs: dict[int, list[Run]] = {1: [], PROCESSES: []}
     for _ in range(bench.runs):
         for count, done in runs.items():
@@ -100,7 +100,7 @@ def _start(data_dir: Path, file: Path, number: int, count: int) -> subprocess.Po
     words = [str(data_dir), str(file), str(number), str(count), str(THREADS // count)]
     process = subprocess.Popen([sys.executable, "-m", "devtools.bench.workers", *words], cwd=ROOT, text=True,
                                stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-    _hear(process, "ready")  # one after the other: to open a store empties its folder of temporary files
+    _hear(process, "ready")  # start one at a time, because opening a store clears its temporary files
     return process
 
 
@@ -117,14 +117,14 @@ def _hear(process: subprocess.Popen[str], wanted: str) -> None:
 
 
 def main(data_dir: str, path: str, number: int, count: int, threads: int) -> None:
-    """One process: it says `ready` and `done`, and goes on each time that it is told to."""
+    """Run one process. It prints `ready` and `done`, and waits for a line of input after each."""
     from p2pfs import green
     from p2pfs.core.ipld.multihash import SHA2_256
     from p2pfs.store.blocks.disk import DiskStore
     from p2pfs.store.blocks.jobs import take_leaf_from
 
     store = DiskStore(data_dir)
-    store._numbers = itertools.count(number << 40)  # the names of temporary files are one process's
+    store._numbers = itertools.count(number << 40)  # keep temporary file names distinct between processes
     pool, group = green.NativePool("disk", threads), green.Group("leaves")
     with open(path, "rb") as file:
         leaves = iter(range(number * MIB, os.path.getsize(path), count * MIB))
@@ -140,14 +140,14 @@ def main(data_dir: str, path: str, number: int, count: int, threads: int) -> Non
             group.spawn("leaf", work)
         group.join()
         print("done", flush=True)
-        sys.stdin.readline()  # it is looked at meanwhile
+        sys.stdin.readline()  # stay alive while the parent reads CPU and memory
 
 
 # --- nodes -------------------------------------------------------------------------------------------
 
 
 def _nodes(bench: Bench, make: Callable[[Path, int], Path], count: int) -> Run:
-    """So many clusters of one node, each with its share. `make` gives a new one, of that number of shares."""
+    """Store one share on each of `count` single-node clusters. `make` creates a share, given the number of shares."""
     with contextlib.ExitStack() as stack:
         places = [stack.enter_context(bench.place()) for _ in range(count)]
         clusters = [stack.enter_context(Cluster(place, 1)) for place in places]

@@ -1,10 +1,10 @@
-"""`make bench-peers`: p2pfs and what people would use instead, the same jobs in the same run (docs/FIGURES.md).
+"""`make bench-peers`: runs the same jobs on p2pfs and its alternatives (docs/FIGURES.md).
 
     python -m devtools.competitors [--install] [--runs=N] [--size=MIB] [--files=N] [--json=FILE] [NAME...]
 
-Store a file of random bytes, fetch it at another node, put and get a directory of 4 KiB files; each system at its own
-defaults, with two copies where it makes copies, on loopback, in a new folder for each run. Medians of the runs. What
-is not installed is named with the command that installs it; `--install` runs that.
+The jobs store a random file, fetch it from another node, and put and get a directory of 4 KiB files. Each system runs
+on loopback with its default settings, with two replicas if it replicates, in a new directory for each run. Figures are
+medians. For a missing system the install command is printed; `--install` runs it.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ PEERS: dict[str, type[Peer]] = {
 
 
 def one_run(peer: Peer, result: Result, place: Path) -> None:
-    """All jobs once. What comes back is compared with what was given, so that a wrong answer is no figure."""
+    """Run each job once. Downloads are compared with the source, so that wrong data yields no figure."""
     file = random_file(place / "data.bin", result.size)
     tree = small_tree(place / "tree", result.files)
     back, back_tree = place / "back" / "data.bin", place / "back" / "the-tree"
     back.parent.mkdir()
     stored = peer.store(file)
-    rest_s = seconds_of(os.sync)  # what one leaves unwritten is no load for the next job
+    rest_s = seconds_of(os.sync)  # flush dirty pages, so that they do not slow the next job
     result.add("store", stored)
     result.add("synced_store", stored and stored._replace(seconds=stored.seconds + rest_s))
     result.add("fetch", peer.fetch(file, back))
@@ -66,7 +66,7 @@ def one_run(peer: Peer, result: Result, place: Path) -> None:
 
 
 def compare(kind: type[Peer], result: Result, folder: Path) -> None:
-    """One run in folders of its own; what is big there is emptied afterwards."""
+    """Do one run in a new directory, and truncate its large files afterwards."""
     place = Path(tempfile.mkdtemp(dir=folder))
     try:
         (place / "daemons").mkdir()
@@ -77,7 +77,7 @@ def compare(kind: type[Peer], result: Result, folder: Path) -> None:
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Run those that are wanted and installed."""
+    """Benchmark the selected systems that are installed."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--install", action="store_true", help="install what is missing; of Debian only as root")
     parser.add_argument("--runs", type=int, default=3, help="runs of each figure (3)")
@@ -95,11 +95,11 @@ def main(arguments: list[str] | None = None) -> int:
             results.append(Result(kind, kind.version(), wanted.size * MIB, int(wanted.files * kind.tree_share) or 1))
         except Missing as missing:
             print(f"{kind.name} is missing: {missing}", file=sys.stderr)
-    # Whatever ends the run: the daemons are ended, and what is known by then is said.
+    # However the run ends, stop the daemons and print the results so far.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     folder = Path(tempfile.mkdtemp(prefix="p2pfs-peers-"))
     try:
-        # In turn, so that a noisy minute is not one system's.
+        # Interleave the systems, so that a noisy minute does not affect only one.
         for _ in range(wanted.runs):
             for result in results:
                 try:

@@ -1,4 +1,4 @@
-"""GlusterFS: a replicated volume of two bricks, mounted twice: written by one mount, read by the other. Needs root."""
+"""GlusterFS: a replicated volume of two bricks, written through one mount and read through another. Needs root."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from devtools.competitors.peer import Does, Missing, Peer, first_line, installed
 from devtools.harness.processes import Cost
 
 HOST = "127.0.0.2"
-"""Loopback, but not the one address of it that it refuses for a brick. Its port is 24007: bricks know no other."""
+"""A loopback address, since GlusterFS refuses 127.0.0.1 for a brick. Bricks always connect to port 24007."""
 LOGS = Path("/var/log/glusterfs/bricks")
 
 CONFIG = """
@@ -29,7 +29,7 @@ end-volume
 
 
 class GlusterFS(Peer):
-    """Replica 2 at its defaults; all of it on loopback."""
+    """Replica 2 with default settings, on loopback."""
 
     name = "GlusterFS"
     does = Does("2", "no", "no", "no", "no")
@@ -38,14 +38,14 @@ class GlusterFS(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of the daemon."""
+        """Return the daemon's version."""
         found = first_line([installed("glusterd", cls.debian), "--version"]).split()[1]
         if os.geteuid() or not os.access("/dev/fuse", os.R_OK | os.W_OK):
             raise Missing("(installed; it mounts by /dev/fuse as root) sudo make bench-peers")
         return found
 
     def start(self) -> None:
-        """Daemon, volume, mounts."""
+        """Start the daemon, create the volume and mount it twice."""
         for name in ("glusterd", "run", "brick-a", "brick-b", "mount-a", "mount-b"):
             (self.folder / name).mkdir()
         config, self._socket = self.folder / "glusterd.vol", self.folder / "glusterd.socket"
@@ -62,7 +62,7 @@ class GlusterFS(Peer):
                         f"--log-file={mount}.log", str(mount))
         for mount in self._mounts:
             until(lambda mount=mount: _is_up(mount), "the volume is mounted")
-        # Refused until both bricks are connected.
+        # Writes fail until both bricks are connected.
         until(lambda: _is_done(lambda: (self._mounts[0] / "probe").write_bytes(b"probe")), "the volume takes files")
 
     def _gluster(self, *words: str) -> subprocess.CompletedProcess[str]:
@@ -75,12 +75,12 @@ class GlusterFS(Peer):
             raise RuntimeError(f"gluster {' '.join(words)}: {done.stdout}{done.stderr}")
 
     def pids(self) -> list[int]:
-        """The bricks are no children of their daemon: they wrote down who they are."""
+        """Include the bricks, which are not children of the daemon, from their PID files."""
         bricks = [int(path.read_text()) for path in self.folder.glob("run/**/*.pid") if path.read_text().strip()]
         return sorted({*super().pids(), *bricks})
 
     def stop(self) -> None:
-        """The mounts, then the bricks, which would live on."""
+        """Unmount, then stop the bricks, which would otherwise outlive the daemon."""
         for mount in getattr(self, "_mounts", []):
             subprocess.run(["umount", "--lazy", str(mount)], check=False, capture_output=True)
         if hasattr(self, "_socket"):
@@ -89,11 +89,11 @@ class GlusterFS(Peer):
             log.unlink()
 
     def store(self, source: Path) -> Cost:
-        """`cp` to the first mount."""
+        """Copy to the first mount."""
         return self.run("cp", "-r", str(source), str(self._mounts[0]))
 
     def fetch(self, source: Path, target: Path) -> Cost:
-        """`cp` from the second."""
+        """Copy from the second mount."""
         return self.run("cp", "-r", str(self._mounts[1] / source.name), str(target))
 
     put = store
@@ -101,7 +101,7 @@ class GlusterFS(Peer):
 
 
 def _is_up(mount: Path) -> bool:
-    """Until the bricks are connected, every question about it is an error."""
+    """Return whether the mount works. Every access fails until the bricks are connected."""
     return _is_done(lambda: os.listdir(mount)) and mount.is_mount()
 
 

@@ -1,4 +1,4 @@
-"""Installs the competitors: from PyPI and conda-forge into environments of their own, from Debian only as root."""
+"""Installs the competitors: PyPI and conda-forge packages into their own environments, Debian packages only as root."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ POLICY = Path("/usr/sbin/policy-rc.d")
 
 
 def install(peers: Iterable[type[Peer]]) -> None:
-    """What a peer has already is left as it is."""
+    """Install the packages that the competitors need. Those already installed are left alone."""
     peers = list(peers)
     for package in [peer.pypi for peer in peers if peer.pypi]:
         folder = ENVIRONMENTS / package
@@ -42,9 +42,9 @@ def install(peers: Iterable[type[Peer]]) -> None:
 
 @contextlib.contextmanager
 def _no_services() -> Iterator[None]:
-    """Packages start no daemon while the body runs: by invoke-rc.d's policy, which answers 101, "not allowed"."""
+    """Prevent packages from starting daemons during the block, with an invoke-rc.d policy that returns 101."""
     if POLICY.exists():
-        yield  # the machine has a policy of its own, as containers do
+        yield  # the machine has its own policy, as containers do
         return
     POLICY.write_text("#!/bin/sh\nexit 101\n")
     POLICY.chmod(0o755)

@@ -1,6 +1,4 @@
-"""libtorrent: a seeder and a leecher; `devtools/competitors/torrent.py` is the program, run by the environment of the
-package.
-"""
+"""libtorrent: a seeder and a leecher, both running `devtools/competitors/torrent.py` in the package's environment."""
 
 from __future__ import annotations
 
@@ -15,7 +13,7 @@ PROGRAM = str(ROOT / "devtools" / "competitors" / "torrent.py")
 
 
 class Libtorrent(Peer):
-    """A store is making the torrent, which reads and hashes the file; a fetch is one leecher with one seeder."""
+    """A store creates the torrent, which reads and hashes the file. A fetch uses one leecher and one seeder."""
 
     name = "libtorrent"
     does = Does("1", "no", "SHA-256 / SHA-1", "no", "no")
@@ -24,19 +22,19 @@ class Libtorrent(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of the library."""
+        """Return the library's version."""
         return first_line([*cls._python(), "-c", "import libtorrent; print(libtorrent.__version__)"])
 
     @staticmethod
     def _python() -> list[str]:
-        # -P: without the program's folder in the path, where this module is, which has the name of the package.
+        # -P keeps the program's directory off sys.path, where this module would shadow the package.
         return [environment(PACKAGE, "python"), "-P", "-W", "ignore"]
 
     def _torrent(self, source: Path) -> Path:
         return self.folder / f"{source.name}.torrent"
 
     def store(self, source: Path) -> Cost:
-        """Make the torrent, then seed it: the seeder's start is not part of the time."""
+        """Create the torrent, then seed it. Starting the seeder is not timed."""
         torrent, port = self._torrent(source), free_port()
         cost = self.run(*self._python(), PROGRAM, "make", str(source), str(torrent))
         ready = torrent.with_suffix(".ready")
@@ -46,7 +44,7 @@ class Libtorrent(Peer):
         return cost
 
     def fetch(self, source: Path, target: Path) -> Cost:
-        """By a leecher that knows nobody but the seeder."""
+        """Download with a leecher whose only peer is the seeder."""
         target.parent.mkdir(exist_ok=True)
         place = self.folder / f"{target.name}.leech"
         cost = self.run(*self._python(), PROGRAM, "get", str(self._torrent(source)), str(place), str(self._port))

@@ -1,4 +1,4 @@
-"""nginx with TLS 1.3 and curl: one server, one copy, the limit of what TLS and a disk can do here."""
+"""nginx with TLS 1.3 and curl: one server and one copy, as an upper bound for TLS and the disk."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ http {{
 
 
 class Nginx(Peer):
-    """PUT by its DAV module, GET as it is."""
+    """Uploads use the DAV module, and downloads are static files."""
 
     name = "nginx + curl"
     does = Does("1", "TLS 1.3", "no", "no", "no")
@@ -35,12 +35,12 @@ class Nginx(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of nginx."""
+        """Return nginx's version."""
         installed("curl", cls.debian)
         return first_line([installed("nginx", cls.debian), "-v"]).rpartition("/")[2]
 
     def start(self) -> None:
-        """With a certificate of its own."""
+        """Start nginx with a self-signed certificate."""
         self.folder.chmod(0o755)
         for name in ("files", "temp", "logs"):
             (self.folder / name).mkdir()
@@ -68,11 +68,11 @@ class Nginx(Peer):
         return self.run(*self._curl, "--fail", "--output", str(target), f"{self._url}/{source.name}")
 
     def put(self, source: Path) -> Cost:
-        """A PUT each."""
+        """One PUT per file."""
         words = curl.uploads(self.folder / "put", sorted(source.iterdir()), f"{self._url}/tree")
         return self.run(*self._curl, *words)
 
     def get(self, source: Path, target: Path) -> Cost:
-        """A GET each."""
+        """One GET per file."""
         names = sorted(os.listdir(source))
         return self.run(*self._curl, *curl.downloads(self.folder / "get", names, f"{self._url}/tree", target))

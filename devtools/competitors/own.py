@@ -1,4 +1,4 @@
-"""p2pfs itself, in the same run."""
+"""p2pfs itself, as one of the systems in the comparison."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from p2pfs.version import VERSION
 
 
 class P2pfs(Peer):
-    """Three nodes; the one that is asked for files holds no leaf, and fetches all."""
+    """Three nodes. The node that serves downloads holds no leaves, and fetches all of them."""
 
     name = "p2pfs"
     does = Does("2", "TLS 1.3", "SHA-256", "yes", "yes")
@@ -21,31 +21,31 @@ class P2pfs(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """As it is in this checkout."""
+        """Return the version of this checkout."""
         return VERSION
 
     def start(self) -> None:
-        """Two owners and a reader."""
+        """Start two nodes that own the data and one that only reads."""
         self.cluster = far_cluster(self.folder).start()
 
     def stop(self) -> None:
-        """End the nodes."""
+        """Stop the nodes."""
         if hasattr(self, "cluster"):
             self.cluster.close()
 
     def pids(self) -> list[int]:
-        """Of the nodes."""
+        """Return the nodes' PIDs."""
         return pids(self.cluster)
 
     def _cli(self, number: int, *args: str) -> Cost:
         return self.run(sys.executable, str(CLI), f"--node={self.cluster[number].control}", "-q", *args)
 
     def store(self, source: Path) -> Cost:
-        """`store` at the first node."""
+        """Run `store` on the first node."""
         return self._cli(0, "store", str(source))
 
     def fetch(self, source: Path, target: Path) -> Cost:
-        """`get` at the last."""
+        """Run `get` on the last node."""
         return self._cli(2, "get", source.name, "-o", str(target))
 
     put = store

@@ -1,4 +1,4 @@
-"""What a competitor has to do here, and what it says about itself."""
+"""The base class for the systems in the comparison, and helpers to locate their programs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from devtools.harness.lifecycle import Started
 from devtools.harness.processes import Cost, measure, measure_call
 
 ENVIRONMENTS = ROOT / ".peers"
-"""One environment for each package of PyPI."""
+"""Holds one environment per package."""
 START_S = 60.0
 
 
@@ -22,7 +22,7 @@ class Missing(Exception):
 
 
 class Does(NamedTuple):
-    """What the figures contain, in a word or two each."""
+    """The guarantees that a system's figures include, each in a word or two."""
 
     copies: str
     encrypts: str
@@ -32,22 +32,23 @@ class Does(NamedTuple):
 
 
 class Peer(Started):
-    """One system, its daemons on loopback and its data in one folder; at its defaults but for addresses and copies.
+    """One system, with its daemons on loopback and its data in one directory.
 
-    A job that a system does not have stays as it is here and returns None. Leaving the `with` block ends the daemons.
+    Settings are the defaults, except for addresses and replicas. Unsupported jobs are not overridden and return None.
+    Leaving the `with` block stops the daemons.
     """
 
     name: ClassVar[str]
     does: ClassVar[Does]
     note: ClassVar[str] = ""
     pypi: ClassVar[str] = ""
-    """The package of PyPI that it comes from."""
+    """The PyPI package that provides it."""
     conda: ClassVar[str] = ""
-    """The package of conda-forge that it comes from."""
+    """The conda-forge package that provides it."""
     debian: ClassVar[str] = ""
-    """The packages of Debian that it comes from."""
+    """The Debian packages that provide it."""
     tree_share: ClassVar[float] = 1.0
-    """Part of the small files that it is given: less for those that would take minutes."""
+    """The fraction of the small files that it gets, reduced for systems that would take minutes."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -56,35 +57,35 @@ class Peer(Started):
 
     @classmethod
     def version(cls) -> str:
-        """What is installed. Raises Missing."""
+        """Return the installed version. Raises `Missing`."""
         raise NotImplementedError
 
     def start(self) -> None:
         """Start the daemons and wait until they can be used."""
 
     def stop(self) -> None:
-        """What has to happen before the daemons are ended."""
+        """Clean up before the daemons are terminated."""
 
     def store(self, source: Path) -> Cost | None:
-        """Keep a file, in as many copies as `does` says."""
+        """Store a file, with as many replicas as `does` states."""
 
     def fetch(self, source: Path, target: Path) -> Cost | None:
-        """Get what `store` kept to a new file, at another node than it was given to."""
+        """Download the stored file to a new path, from a different node than it was stored on."""
 
     def put(self, source: Path) -> Cost | None:
-        """Keep a directory of small files."""
+        """Store a directory of small files."""
 
     def get(self, source: Path, target: Path) -> Cost | None:
-        """Get what `put` kept to a new directory, at another node where there is one."""
+        """Download the stored directory to a new path, from a different node if there is one."""
 
-    # --- for those that inherit -----------------------------------------------------------------------
+    # --- helpers for subclasses -----------------------------------------------------------------------
 
     def pids(self) -> list[int]:
-        """The daemons, whose CPU and memory count."""
+        """Return the PIDs of the daemons whose CPU and memory are measured."""
         return [daemon.pid for daemon in self._daemons]
 
     def daemon(self, *command: str, **options: Any) -> None:
-        """Start a process that runs until the end."""
+        """Start a process that runs until `close`."""
         if self._log is None:
             self._log = (self.folder / "daemons.log").open("ab")
         self._daemons.append(subprocess.Popen(
@@ -92,15 +93,15 @@ class Peer(Started):
         ))
 
     def run(self, *command: str) -> Cost:
-        """A job that is one command, with what it costs the daemons."""
+        """Run a command and return its cost, including that of the daemons."""
         return measure([*command], self.pids())
 
     def call(self, work: Callable[[], object]) -> Cost:
-        """A job that the daemons do by themselves, until the call returns."""
+        """Call `work` and return the daemons' cost during the call."""
         return measure_call(work, self.pids())
 
     def close(self) -> None:
-        """End the daemons, whatever happened."""
+        """Terminate the daemons, even if `stop` fails."""
         try:
             self.stop()
         finally:
@@ -117,7 +118,7 @@ class Peer(Started):
 
 
 def environment(package: str, program: str) -> str:
-    """A program of a package of PyPI. Raises Missing."""
+    """Return the path of a program from a PyPI package. Raises `Missing`."""
     found = ENVIRONMENTS / package / "bin" / program
     if not found.exists():
         raise Missing(f"python3 -m venv {ENVIRONMENTS.name}/{package} && {ENVIRONMENTS.name}/{package}/bin/pip install "
@@ -126,12 +127,12 @@ def environment(package: str, program: str) -> str:
 
 
 def conda_command(package: str) -> list[str]:
-    """What installs a package of conda-forge."""
+    """Return the command that installs a conda-forge package."""
     return ["micromamba", "create", "-qy", "-c", "conda-forge", "-p", str(ENVIRONMENTS / package), package]
 
 
 def from_conda(package: str, program: str) -> str:
-    """A program of a package of conda-forge. Raises Missing."""
+    """Return the path of a program from a conda-forge package. Raises `Missing`."""
     found = ENVIRONMENTS / package / "bin" / program
     if not found.exists():
         raise Missing(" ".join(conda_command(package)))
@@ -139,7 +140,7 @@ def from_conda(package: str, program: str) -> str:
 
 
 def installed(program: str, package: str) -> str:
-    """A program of a package of Debian. Raises Missing."""
+    """Return the path of a program from a Debian package. Raises `Missing`."""
     found = shutil.which(program) or shutil.which(program, path="/usr/sbin:/sbin")
     if found is None:
         raise Missing(f"apt-get install --no-install-recommends {package}")
@@ -147,7 +148,7 @@ def installed(program: str, package: str) -> str:
 
 
 def first_line(command: Iterable[str]) -> str:
-    """Of what a command prints."""
+    """Return the first line of a command's output."""
     done = subprocess.run([*command], capture_output=True, text=True, check=False, timeout=60)
     return next(iter((done.stdout + done.stderr).splitlines()), "")
 

@@ -25,7 +25,7 @@ read only = no
 
 
 class Rsync(Peer):
-    """Both copies are sent at once; the fetch is from the second daemon."""
+    """Both copies are sent concurrently, and downloads come from the second daemon."""
 
     name = "rsync"
     does = Does("2", "no", "its checksum in transit", "no", "no")
@@ -34,11 +34,11 @@ class Rsync(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of rsync."""
+        """Return rsync's version."""
         return first_line([installed("rsync", cls.debian), "--version"]).split()[2]
 
     def start(self) -> None:
-        """A daemon for each copy."""
+        """Start one daemon per copy."""
         self._urls = []
         for name in ("a", "b"):
             folder, port = self.folder / name, free_port()
@@ -55,16 +55,16 @@ class Rsync(Peer):
             self._urls.append(url)
 
     def store(self, source: Path) -> Cost:
-        """To both at once."""
+        """Send to both daemons concurrently."""
         first, second = (f"rsync -a {shlex.quote(str(source))} {url}/" for url in self._urls)
         return self.run("sh", "-c", f"{first} & one=$!; {second} && wait $one")
 
     def fetch(self, source: Path, target: Path) -> Cost:
-        """From the second."""
+        """Download from the second daemon."""
         return self.run("rsync", "-a", f"{self._urls[1]}/{source.name}", str(target))
 
     put = store
 
     def get(self, source: Path, target: Path) -> Cost:
-        """From the second; the slash makes the target the directory itself."""
+        """Download from the second daemon. The trailing slash copies the directory's contents into the target."""
         return self.run("rsync", "-a", f"{self._urls[1]}/{source.name}/", str(target))

@@ -1,4 +1,4 @@
-"""SeaweedFS: a master, three volume servers, a filer; the filer by HTTP."""
+"""SeaweedFS: a master, three volume servers and a filer, which is accessed over HTTP."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VOLUME_SERVERS = 3
 
 
 class SeaweedFS(Peer):
-    """Replication 001: another copy on another server of the rack."""
+    """Replication 001: a second copy on another server in the same rack."""
 
     name = "SeaweedFS"
     does = Does("2", "no", "CRC-32C", "no", "no")
@@ -27,18 +27,18 @@ class SeaweedFS(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of `weed`."""
+        """Return the version of `weed`."""
         installed("curl", "curl")
         return first_line([from_conda(PACKAGE, "weed"), "version"]).split()[2]
 
     def start(self) -> None:
-        """Ports of HTTP and, by its convention, 10000 above them."""
+        """Start the servers. Each uses an HTTP port and, by convention, a gRPC port 10000 higher."""
         master, filer = _port(), _port()
         self._filer = f"127.0.0.1:{filer}"
         self._url = f"http://{self._filer}/bench"
         here = ("-ip=127.0.0.1", "-ip.bind=127.0.0.1")
         self._weed("master", "m", f"-port={master}", *here, "-mdir=m", "-defaultReplication=001",
-                   "-telemetry=false")  # or it tells its makers of each cluster
+                   "-telemetry=false")  # otherwise it reports each cluster to its vendor
         for number in range(VOLUME_SERVERS):
             self._weed("volume", f"v{number}", f"-port={_port()}", *here, f"-dir=v{number}",
                        f"-mserver=127.0.0.1:{master}", "-max=100")
@@ -49,7 +49,7 @@ class SeaweedFS(Peer):
         until(lambda: subprocess.run(upload, check=False, capture_output=True).returncode == 0, "the filer stores")
 
     def serve_s3(self) -> int:
-        """Start its S3 gateway, with the key of `devtools.harness.s3` and a bucket `bench`; the port."""
+        """Start its S3 gateway with the key from `devtools.harness.s3` and a bucket `bench`. Return the port."""
         port, key = _port(), {"accessKey": ACCESS, "secretKey": SECRET}
         (self.folder / "s3.json").write_text(
             json.dumps({"identities": [{"name": ACCESS, "credentials": [key], "actions": ["Admin"]}]})
@@ -60,7 +60,7 @@ class SeaweedFS(Peer):
         def stores() -> bool:
             try:
                 S3Client([port])("PUT", "/bench")
-                return S3Client([port])("PUT", "/bench/probe", bytes(100_000)).status == 200  # it makes volumes first
+                return S3Client([port])("PUT", "/bench/probe", bytes(100_000)).status == 200  # creates its volumes
             except OSError:
                 return False
 
@@ -82,17 +82,17 @@ class SeaweedFS(Peer):
         return self.run("curl", "--silent", "--fail", "--output", str(target), f"{self._url}/{source.name}")
 
     def put(self, source: Path) -> Cost:
-        """A PUT each."""
+        """One PUT per file."""
         return self.run("curl", *curl.uploads(self.folder / "put", sorted(source.iterdir()), f"{self._url}/tree"))
 
     def get(self, source: Path, target: Path) -> Cost:
-        """A GET each."""
+        """One GET per file."""
         names = sorted(os.listdir(source))
         return self.run("curl", *curl.downloads(self.folder / "get", names, f"{self._url}/tree", target))
 
 
 def _port() -> int:
-    """A port whose gRPC port, 10000 above, is none that Linux gives to outgoing connections."""
+    """Return a free port whose gRPC port, 10000 higher, is below Linux's ephemeral range."""
     while (port := free_port()) + 10_000 >= 32_768:
         pass
     return port

@@ -1,4 +1,4 @@
-"""Syncthing: two devices that share a folder; one gets what the other has."""
+"""Syncthing: two devices that share a folder."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ ALONE = {
     "globalAnnounceEnabled": "false", "localAnnounceEnabled": "false", "relaysEnabled": "false", "natEnabled": "false",
     "startBrowser": "false", "crashReportingEnabled": "false", "autoUpgradeIntervalH": "0", "urAccepted": "-1",
 }
-"""Nothing looks for anybody but the other device."""
+"""Options that disable discovery and all other outside contact."""
 TIMEOUT_S = 600.0
 
 
 class Device:
-    """One `syncthing` with a folder."""
+    """One `syncthing` process and its folder."""
 
     def __init__(self, home: Path, program: str) -> None:
         self.home, self.folder, self.program = home, home / "shared", program
@@ -36,7 +36,7 @@ class Device:
         self.id, self._key = re.findall(r'<device id="([^"]+)"', text)[0], re.findall("<apikey>(.+)</apikey>", text)[0]
 
     def share_with(self, other: Device) -> None:
-        """Write the configuration: the folder, both devices, loopback."""
+        """Configure the shared folder, both devices and the loopback addresses."""
         text = self._config.read_text()
         for option, value in ALONE.items():
             text = re.sub(f"<{option}>.*</{option}>", f"<{option}>{value}</{option}>", text)
@@ -48,27 +48,27 @@ class Device:
         self._config.write_text(re.sub("(<configuration[^>]*>)", rf"\1{shared}{known}", text, count=1))
 
     def ask(self, path: str, method: str = "GET") -> Any:
-        """One call of the REST interface."""
+        """Make one call to the REST API."""
         request = urllib.request.Request(f"http://{self.gui}/rest/{path}", method=method,
                                          headers={"X-API-Key": self._key})
         with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
             return json.loads(answer.read() or b"null")
 
     def is_connected(self) -> bool:
-        """To the other device; False as well while it starts."""
+        """Return whether it is connected to the other device. False during startup."""
         try:
             return any(it["connected"] for it in self.ask("system/connections")["connections"].values())
         except (urllib.error.URLError, ConnectionError):
             return False
 
     def has_all(self, files: int) -> bool:
-        """Knows of so many files and has them."""
+        """Return whether it knows of exactly `files` files and has all of them."""
         status = self.ask("db/status?folder=bench")
         return bool(status["globalFiles"] == files and not status["needTotalItems"] and status["state"] == "idle")
 
 
 class Syncthing(Peer):
-    """There is no store: a fetch begins with the scan of the file where it is, ends when the other device has it."""
+    """There is no store job. A fetch lasts from the scan on one device until the other device has the file."""
 
     name = "Syncthing"
     does = Does("1", "TLS 1.3", "SHA-256", "yes", "within a folder's files")
@@ -77,11 +77,11 @@ class Syncthing(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of syncthing."""
+        """Return syncthing's version."""
         return first_line([installed("syncthing", cls.debian), "--version"]).split()[1].lstrip("v")
 
     def start(self) -> None:
-        """Two devices that know each other."""
+        """Start two paired devices."""
         program = installed("syncthing", self.debian)
         self._here, self._there = (Device(self.folder / name, program) for name in ("a", "b"))
         self._files = 0
@@ -93,11 +93,11 @@ class Syncthing(Peer):
         until(lambda: self._there.has_all(0), "the empty folder is in sync")
 
     def fetch(self, source: Path, target: Path) -> Cost:
-        """A hard link into the folder, so that nothing is copied here."""
+        """Sync one file, which is hard-linked into the folder to avoid a copy."""
         return self._sync(source, target, 1)
 
     def get(self, source: Path, target: Path) -> Cost:
-        """All files of the directory."""
+        """Sync all files of the directory."""
         return self._sync(source, target, sum(1 for _ in source.iterdir()))
 
     def _sync(self, source: Path, target: Path, files: int) -> Cost:

@@ -1,4 +1,4 @@
-"""The table of the comparison."""
+"""The result table of the comparison."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OF_BYTES = ("store", "synced_store", "fetch")
 
 @dataclass
 class Result:
-    """What one system did, run by run. A job that it does not have has no costs."""
+    """The costs of one system, per job and run. Unsupported jobs have none."""
 
     peer: type[Peer]
     version: str
@@ -26,7 +26,7 @@ class Result:
     costs: dict[str, list[Cost]] = field(default_factory=dict)
 
     def add(self, job: str, cost: Cost | None) -> None:
-        """One run of a job."""
+        """Record one run of a job."""
         if cost is not None:
             self.costs.setdefault(job, []).append(cost)
 
@@ -35,19 +35,19 @@ class Result:
         return [amount / cost.seconds for cost in self.costs.get(job, [])]
 
     def _cpu_s(self, job: str) -> list[float]:
-        """For a GiB, or 1000 files."""
+        """Return CPU seconds per GiB or per 1000 files."""
         amount = self.size / 2**30 if job in OF_BYTES else self.files / 1000
         return [cost.cpu_s / amount for cost in self.costs.get(job, [])]
 
     def as_json(self) -> dict[str, Any]:
-        """All of it, for machines."""
+        """Return the result as JSON-compatible data."""
         return {
             "name": self.peer.name, "version": self.version, "files": self.files, **self.peer.does._asdict(),
             **{job: {"rates": self._rates(job), "cpu_s": self._cpu_s(job)} for job in self.costs},
         }
 
     def cells(self) -> list[str]:
-        """One text for each column of `HEAD`."""
+        """Return the text of each column in `HEAD`."""
         def both(one: str, other: str) -> str:
             return f"{one} · {other}".strip()
 
@@ -73,6 +73,6 @@ def _spread(values: Sequence[float]) -> str:
 
 
 def markdown(results: Sequence[Result]) -> str:
-    """The table as docs/FIGURES.md has it."""
+    """Format the table as in docs/FIGURES.md."""
     rows = [HEAD, ["---"] * len(HEAD), *(result.cells() for result in results)]
     return "\n".join("| " + " | ".join(row) + " |" for row in rows)

@@ -1,4 +1,4 @@
-"""Tahoe-LAFS: an introducer and three nodes; each share is a whole copy, two of them."""
+"""Tahoe-LAFS: an introducer and three nodes, with two shares that are each a full copy."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ NODES = 3
 
 
 class Tahoe(Peer):
-    """`shares.needed` 1 of 2: the same redundancy as the others'; its default, 3 of 10, needs ten nodes."""
+    """1-of-2 encoding gives the same redundancy as the other systems. The default, 3-of-10, needs ten nodes."""
 
     name = "Tahoe-LAFS"
     does = Does("2 (1 of 2)", "TLS, and AES the nodes cannot read", "Merkle tree of SHA-256", "no", "per user")
@@ -24,11 +24,11 @@ class Tahoe(Peer):
 
     @classmethod
     def version(cls) -> str:
-        """Of tahoe."""
+        """Return tahoe's version."""
         return first_line([environment(PACKAGE, "tahoe"), "--version"]).rpartition("/")[2]
 
     def start(self) -> None:
-        """The introducer tells the nodes of each other."""
+        """Start the introducer, and the nodes that find each other through it."""
         self._tahoe = environment(PACKAGE, "tahoe")
         introducer = self.folder / "introducer"
         self._create("create-introducer", introducer)
@@ -56,19 +56,19 @@ class Tahoe(Peer):
         return subprocess.run(self._words(number, *words), check=False, capture_output=True)
 
     def store(self, source: Path) -> Cost:
-        """Into a directory, so that it has a name."""
+        """Store the file in a directory, so that it has a name."""
         return self.run(*self._words(0, "put", str(source), f"bench:{source.name}"))
 
     def fetch(self, source: Path, target: Path) -> Cost:
-        """At the last node."""
+        """Download from the last node."""
         return self.run(*self._words(NODES - 1, "get", f"bench:{source.name}", str(target)))
 
     def put(self, source: Path) -> Cost:
-        """`cp -r`."""
+        """Upload with `cp -r`."""
         return self.run(*self._words(0, "cp", "-r", str(source), "bench:"))
 
     def get(self, source: Path, target: Path) -> Cost:
-        """`cp -r` at the last node, which makes a directory of the same name."""
+        """Download with `cp -r` from the last node, which creates a directory of the same name."""
         cost = self.run(*self._words(NODES - 1, "cp", "-r", f"bench:{source.name}", str(target.parent)))
         if not target.exists():
             (target.parent / source.name).rename(target)

@@ -1,8 +1,8 @@
-"""Makes, seeds and gets a torrent with libtorrent at its defaults, but by TCP, on loopback, without any discovery.
+"""Creates, seeds and downloads a torrent with libtorrent's defaults, but over TCP on loopback and without discovery.
 
     torrent.py make PATH TORRENT | seed TORRENT FOLDER PORT READY | get TORRENT FOLDER PORT
 
-Runs in the environment of libtorrent: it may import nothing of p2pfs.
+It runs in libtorrent's environment, so it must not import p2pfs.
 """
 
 from __future__ import annotations
@@ -27,17 +27,17 @@ def make(path: str, torrent: str) -> None:
 
 
 def session(port: str) -> Any:
-    """Everything that looks for other peers is off."""
+    """Return a session with all peer discovery disabled."""
     return lt.session({
         "listen_interfaces": f"127.0.0.1:{port}", "enable_dht": False, "enable_lsd": False, "enable_upnp": False,
         "enable_natpmp": False,
-        # Its uTP, which it tries first, yields to everything else: on a loopback with load it crawls.
+        # uTP is tried first and yields to all other traffic, which makes it very slow on a busy loopback.
         "enable_outgoing_utp": False, "enable_incoming_utp": False,
     })
 
 
 def seed(torrent: str, folder: str, port: str, ready: str) -> None:
-    """Until it is ended."""
+    """Seed until terminated."""
     here = session(port)
     handle = here.add_torrent({"ti": lt.torrent_info(torrent), "save_path": folder})
     while not handle.status().is_seeding:
@@ -47,18 +47,18 @@ def seed(torrent: str, folder: str, port: str, ready: str) -> None:
 
 
 def get(torrent: str, folder: str, port: str) -> None:
-    """Until all is there and checked."""
+    """Download and verify all pieces."""
     here = session("0")
     handle = here.add_torrent({"ti": lt.torrent_info(torrent), "save_path": folder})
     while handle.status().state != lt.torrent_status.downloading:
-        time.sleep(0.01)  # a peer that comes while it looks for files would have to come again
+        time.sleep(0.01)  # a peer added while it checks files would have to be added again
     handle.connect_peer(("127.0.0.1", int(port)))
     end = time.monotonic() + TIMEOUT_S
     while not handle.status().is_seeding:
         if time.monotonic() > end:
             raise SystemExit(f"not within {TIMEOUT_S} s: {handle.status().progress:.0%}")
         time.sleep(0.01)
-    # What it has in memory goes to the files.
+    # Flush buffered pieces to the files.
     handle.pause()
     del here
 

@@ -1,10 +1,10 @@
-"""`make bench-dedup`: series of versions kept by each tool; bytes stored, time and CPU seconds.
+"""`make bench-dedup`: stores series of versions with each tool, and reports stored bytes, time and CPU seconds.
 
     python -m devtools.dedup [--seed=N] [--releases=FOLDER] [--tools=NAME,...] [--json=FILE] [SERIES...]
 
-Every version of a series goes to all tools before the next one is made; nobody compresses. `stored` and `files` are
-what the tool's folder grew by. A busy machine slows all of them: trust bytes, CPU seconds and ratios. Downloaded
-releases can be kept for a next run in a folder of yours (--releases).
+Each version goes to all tools before the next is created, and compression is off. `stored` and `files` are the growth
+of the tool's directory. A busy machine slows all tools, so trust bytes, CPU seconds and ratios. Use --releases to keep
+downloaded releases for later runs.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ NAMES = [*CHUNKERS, "restic", "borg"]
 
 
 class Row(NamedTuple):
-    """What one tool made of one series."""
+    """The result of one tool on one series."""
 
     series: str
     tool: str
@@ -51,7 +51,7 @@ HEAD = (f"{'series':<11} {'tool':<14} {'n':>2} {'MiB':>7} {'stored':>7} {'ratio'
 
 
 def measure(series: Series, names: list[str], folder: Path, releases: Path, seed: int) -> list[Row]:
-    """All tools on one series, in a folder that exists. Raises Unavailable when there are no versions to be had."""
+    """Run all tools on one series in an existing directory. Raises Unavailable if the series cannot be obtained."""
     versions = folder / "versions"
     versions.mkdir()
     count, logical = 0, 0
@@ -80,7 +80,7 @@ def _grown(before: Holdings, after: Holdings) -> tuple[int, int]:
 
 
 def _enter(wanted: dict[str, Tool], stack: contextlib.ExitStack) -> dict[str, Tool]:
-    """Those that are installed, made ready; the others are named."""
+    """Set up the tools that are installed, and report the others."""
     ready = {}
     for name, tool in wanted.items():
         try:
@@ -91,7 +91,7 @@ def _enter(wanted: dict[str, Tool], stack: contextlib.ExitStack) -> dict[str, To
 
 
 def main() -> int:
-    """Measure the series that are wanted."""
+    """Measure the selected series."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=1, help="of what is generated (1)")
     parser.add_argument("--releases", type=Path, help="where downloaded releases are, and stay; else they are removed")

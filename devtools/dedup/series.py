@@ -1,6 +1,6 @@
-"""Series of versions, made on the spot: releases from package registries, a machine's disk, a database dump.
+"""Produces series of versions: releases from package registries, a disk image and a database dump.
 
-What is generated comes from a seed; what is downloaded are fixed releases, which registries do not change.
+Generated series depend only on a seed. Downloaded series are fixed releases, which registries do not change.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import NamedTuple
 MIB = 1024 * 1024
 PAGE = 4096
 VERSIONS = 6
-"""Of what is generated."""
+"""The number of versions in a generated series."""
 DOWNLOAD_S = 300.0
 
 DJANGO = tuple(f"5.2.{patch}" for patch in range(10, 18))
@@ -28,25 +28,24 @@ TYPESCRIPT = ("5.2.2", "5.3.2", "5.3.3", "5.4.2", "5.4.3", "5.4.4", "5.4.5", "5.
 
 
 class Unavailable(Exception):
-    """A series, or a tool, cannot be had here; the text says what would help."""
+    """A series or tool is not available on this machine. The message says how to fix that."""
 
 
 class Series(NamedTuple):
-    """A way to make a series."""
+    """A recipe for a series of versions."""
 
     name: str
     what: str
     make: Callable[[Path, random.Random], Iterator[Path]]
-    """The versions, oldest first, in a folder; each is made when it is asked for, and a generated one then replaces
-    the one before."""
+    """Lazily yields the versions in a directory, oldest first. A generated version replaces the previous one."""
     is_download: bool = False
-    """What its folder has got is worth keeping for a next run."""
+    """Whether its files are worth keeping for later runs."""
 
 
 # --- releases ----------------------------------------------------------------------------------------
 
 def django(folder: Path, _: random.Random) -> Iterator[Path]:
-    """Source releases from PyPI. Each header of such a tar names the release and a new time."""
+    """Yield source releases from PyPI. Every tar header contains the release name and a new time."""
     for release in DJANGO:
         pip = (sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check",
                "--no-deps", "--no-binary=:all:", "--dest", str(folder), f"django=={release}")
@@ -54,7 +53,7 @@ def django(folder: Path, _: random.Random) -> Iterator[Path]:
 
 
 def sources(folder: Path, chance: random.Random) -> Iterator[Path]:
-    """The same releases, unpacked, each as a directory."""
+    """Yield the same releases as unpacked directories."""
     target = folder / "sources"
     for path in django(folder, chance):
         with tarfile.open(path) as tar:
@@ -64,14 +63,14 @@ def sources(folder: Path, chance: random.Random) -> Iterator[Path]:
 
 
 def typescript(folder: Path, _: random.Random) -> Iterator[Path]:
-    """Releases from npm, whose tars have the same times and paths in each."""
+    """Yield releases from npm, whose tars all have the same times and paths."""
     for release in TYPESCRIPT:
         npm = ("npm", "pack", "--silent", f"--pack-destination={folder}", f"typescript@{release}")
         yield _tar(folder, "typescript", release, npm)
 
 
 def _tar(folder: Path, name: str, release: str, download: tuple[str, ...]) -> Path:
-    """The release as an uncompressed tar. Raises Unavailable."""
+    """Return the release as an uncompressed tar. Raises Unavailable."""
     target = folder / f"{name}-{release}.tar"
     if not target.exists():
         if shutil.which(download[0]) is None:
@@ -91,7 +90,7 @@ def _tar(folder: Path, name: str, release: str, download: tuple[str, ...]) -> Pa
 # --- a machine's disk --------------------------------------------------------------------------------
 
 def machine(folder: Path, chance: random.Random, size: int = 1024 * MIB) -> Iterator[Path]:
-    """An image whose pages are written in place: some here and there, most in runs, as a file system does."""
+    """Yield a disk image whose pages are overwritten as by a file system: a few at random, most in runs."""
     path = folder / "machine-0.img"
     with path.open("wb") as file:
         for _ in range(size // MIB):
@@ -110,7 +109,7 @@ def machine(folder: Path, chance: random.Random, size: int = 1024 * MIB) -> Iter
 
 
 def _disk_piece(chance: random.Random) -> bytes:
-    """One MiB of what disks are full of: compressed files, text, and nothing."""
+    """Return one MiB of typical disk content: incompressible data, text or zeros."""
     kind = chance.random()
     if kind < 0.15:
         return bytes(MIB)
@@ -126,7 +125,7 @@ def _write_pages(fd: int, page: int, count: int, chance: random.Random) -> None:
 # --- a database dump ---------------------------------------------------------------------------------
 
 def dump(folder: Path, chance: random.Random, rows: int = 1_500_000) -> Iterator[Path]:
-    """A table as SQL text: in each version some rows are new, some are longer or shorter, and the table has grown."""
+    """Yield SQL dumps of a table. Each version inserts, updates and appends some rows."""
     path = folder / "dump-0.sql"
     with path.open("wb") as file:
         file.write(b"CREATE TABLE orders (id INTEGER PRIMARY KEY, customer TEXT, state TEXT, note TEXT);\n")
@@ -147,7 +146,7 @@ def _row(number: int, chance: random.Random) -> bytes:
 
 
 def _edit_rows(before: Path, after: Path, version: int, chance: random.Random) -> None:
-    """Replace or insert rows at 60 places, and append 5000."""
+    """Replace or insert rows at 60 positions, and append 5000."""
     with before.open("rb") as source, mmap.mmap(source.fileno(), 0, access=mmap.ACCESS_READ) as old, \
             after.open("wb") as file:
         done = 0

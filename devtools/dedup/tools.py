@@ -1,4 +1,4 @@
-"""What keeps the versions: p2pfs with a chunker, restic, borg. Each counts what it stored and the time that it took."""
+"""The tools under comparison: p2pfs with a given chunker, restic and borg. Each reports its disk usage and time."""
 
 from __future__ import annotations
 
@@ -16,40 +16,40 @@ from devtools.harness.cluster import CLI, Cluster
 
 
 class Cost(NamedTuple):
-    """Of one command."""
+    """The cost of one command."""
 
     seconds: float
     cpu_s: float
-    """User and system, of all processes that worked on it."""
+    """User and system time of all processes involved."""
 
 
 class Holdings(NamedTuple):
-    """What a folder holds."""
+    """The total size and number of the files in a directory."""
 
     bytes: int
     files: int
 
 
 class Tool(Protocol):
-    """Keeps one version after the other, in a folder of its own, for the length of a `with` block."""
+    """A context manager that stores successive versions in its own directory."""
 
     def __enter__(self) -> Self:
-        """Make what is needed before the first version."""
+        """Set up the tool before the first version."""
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """End what runs."""
+        """Stop any running processes."""
 
     def keep(self, path: Path) -> Cost:
-        """Keep a file or directory, without compression."""
+        """Store a file or directory, without compression."""
 
     def holdings(self) -> Holdings:
-        """All that it has on disk for what was kept, its own records among it."""
+        """Return the tool's disk usage, including its metadata."""
 
 
 def run(command: list[str], environment: dict[str, str] | None = None) -> Cost:
-    """Run a command to its end. Raises RuntimeError with what it said when it fails."""
+    """Run a command and return its cost. Raises RuntimeError with its stderr if it fails."""
     begin = time.monotonic()
     with subprocess.Popen(
         command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, env={**os.environ, **(environment or {})}
@@ -64,7 +64,7 @@ def run(command: list[str], environment: dict[str, str] | None = None) -> Cost:
 
 
 def holdings_of(folder: Path) -> Holdings:
-    """The files below, by the sizes that they show."""
+    """Return the apparent size and number of the files below a directory."""
     sizes = [path.stat().st_size for path in folder.rglob("*") if path.is_file() and not path.is_symlink()]
     return Holdings(sum(sizes), len(sizes))
 
@@ -86,7 +86,7 @@ class P2pfs:
         self._cluster.close()
 
     def keep(self, path: Path) -> Cost:
-        """Store it, as everybody does: hashed, synced, with a pin."""
+        """Run an ordinary store, which hashes, syncs and pins."""
         node = self._cluster[0]
         before = node.cpu_s()
         cost = run([sys.executable, str(CLI), f"--node={node.control}", "-q", "store",
@@ -94,12 +94,12 @@ class P2pfs:
         return Cost(cost.seconds, cost.cpu_s + node.cpu_s() - before)
 
     def holdings(self) -> Holdings:
-        """Blocks and catalog."""
+        """Return the usage of the data directory, with blocks and catalog."""
         return holdings_of(self._cluster[0].data_dir)
 
 
 class _Repository:
-    """A command that keeps a repository; it needs no process between two versions."""
+    """A backup program with a repository and no daemon."""
 
     program = ""
     package = ""
@@ -124,7 +124,7 @@ class _Repository:
         raise NotImplementedError
 
     def holdings(self) -> Holdings:
-        """All of the repository."""
+        """Return the usage of the whole repository."""
         return holdings_of(self._repository)
 
 
@@ -137,7 +137,7 @@ class Restic(_Repository):
         self._run("init")
 
     def keep(self, path: Path) -> Cost:
-        """A snapshot."""
+        """Create a snapshot."""
         return self._run("backup", "--compression=off", str(path))
 
     def _run(self, *args: str) -> Cost:
@@ -155,7 +155,7 @@ class Borg(_Repository):
         self._run("init", "--encryption=none", str(self._repository))
 
     def keep(self, path: Path) -> Cost:
-        """An archive."""
+        """Create an archive."""
         return self._run("create", "--compression=none", f"{self._repository}::{path.name}", str(path))
 
     def _run(self, *args: str) -> Cost:
@@ -164,7 +164,7 @@ class Borg(_Repository):
 
 
 def tools(names: list[str], folder: Path) -> dict[str, Tool]:
-    """By name: `restic`, `borg`, or a chunker of p2pfs."""
+    """Return the tools by name: `restic`, `borg` or a p2pfs chunker."""
     others: dict[str, type[_Repository]] = {"restic": Restic, "borg": Borg}
     return {
         name: others[name](folder / name) if name in others else P2pfs(folder / name, name)  # type: ignore[misc]

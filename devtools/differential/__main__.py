@@ -29,7 +29,7 @@ from devtools.harness.s3 import make_key
 
 
 def main() -> None:
-    """One MinIO and one node, both on loopback."""
+    """Compare one MinIO server with one node, both on loopback."""
     options = docopt(__doc__)
     if not shutil.which("minio"):
         sys.exit(minio.MISSING)

@@ -1,4 +1,4 @@
-"""Compare the answers of p2pfs with MinIO's transcript of a sequence, and keep such transcripts in a file."""
+"""Compares the responses of p2pfs with MinIO's transcript of a sequence, and saves and loads such transcripts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ RECORDING = ROOT / "tests" / "vectors" / "s3" / "minio.json.xz"
 
 
 class Difference(NamedTuple):
-    """One field of one answer."""
+    """A response field in which the two servers differ."""
 
     step: int
     request: Request
@@ -26,7 +26,7 @@ class Difference(NamedTuple):
 
     @property
     def known(self) -> Known | None:
-        """Its row in the table."""
+        """The matching entry in the table of known differences, if any."""
         return next((
             row for row in KNOWN
             if all(map(re.fullmatch, (row.field, row.ours, row.minio), (self.field, self.ours, self.minio)))
@@ -41,21 +41,21 @@ class Comparison(NamedTuple):
     """The result for one sequence."""
 
     steps: int
-    """How many were compared."""
+    """The number of steps compared."""
     is_complete: bool
     """The final state was compared, too."""
     differences: list[Difference]
 
     @property
     def unknown(self) -> list[Difference]:
-        """The differences that the table lacks."""
+        """The differences that are not in the table."""
         return [difference for difference in self.differences if not difference.known]
 
 
 def compare(port: int, bucket: str, minio: list[Step]) -> Comparison:
-    """Send p2pfs the requests of MinIO's transcript.
+    """Send p2pfs the requests of MinIO's transcript and compare the responses.
 
-    It ends when a write has left the buckets different: all later answers would only repeat that.
+    The comparison stops once a write has left the buckets different, since later responses would only repeat that.
     """
     ours = transcript(port, bucket, (step.request for step in minio))
     differences: list[Difference] = []
@@ -71,12 +71,12 @@ def compare(port: int, bucket: str, minio: list[Step]) -> Comparison:
 
 
 def record(transcripts: dict[int, list[Step]]) -> None:
-    """Write MinIO's transcripts by seed. They hold their requests, so they outlive changes of the generator."""
+    """Save MinIO's transcripts by seed. They include their requests, so they stay valid if the generator changes."""
     RECORDING.write_bytes(lzma.compress(json.dumps(transcripts).encode()))
 
 
 def recorded() -> dict[int, list[Step]]:
-    """What `record` wrote."""
+    """Load the transcripts that `record` saved."""
     return {
         int(seed): [Step(Request(*request), fields) for request, fields in steps]
         for seed, steps in json.loads(lzma.decompress(RECORDING.read_bytes())).items()

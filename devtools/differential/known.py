@@ -1,6 +1,6 @@
-"""Where p2pfs and MinIO differ and stay so, each with the sentence of Amazon's API reference that decides it.
+"""Accepted differences between p2pfs and MinIO, each with the sentence of Amazon's API reference that decides it.
 
-Quotations are from botocore's model of S3, which holds the reference's text; a test looks each one up there. A row
+Quotations come from botocore's S3 model, which contains the reference's text, and a test checks each of them. An entry
 without a quotation says what the reference leaves open.
 """
 
@@ -13,7 +13,7 @@ READ = "(Get|Head)Object "
 
 
 class Known(NamedTuple):
-    """A difference. The first four are regular expressions; a field that an answer lacks is the empty text."""
+    """A known difference. The first four fields are regular expressions; a missing response field is empty."""
 
     request: str
     """Matches the start of the request as it is printed."""
@@ -138,4 +138,4 @@ AVOIDED = {
     "A key that ends in a slash has no versions.":
         "If you enable versioning for a bucket, Amazon S3 automatically generates a unique version ID for the object",
 }
-"""What MinIO does against the quotation, and the sequences avoid: a row for it would hide faults of p2pfs, too."""
+"""MinIO behaviour that contradicts the quotation. Sequences avoid it, since an entry in KNOWN would hide our bugs."""

@@ -1,7 +1,8 @@
-"""Seeded sequences of S3 requests to one bucket.
+"""Generates seeded sequences of S3 requests to one bucket.
 
-A sequence does not depend on any answer, so each server can run it alone. What only a server knows is written as a
-reference to an earlier step: `<version 7>` is the version id in the answer to step 7; so are `<etag 7>`, `<upload 7>`.
+A sequence does not depend on any response, so each server can run it independently. Server-generated values are
+references to earlier steps: `<version 7>` is the version ID in the response to step 7, and likewise `<etag 7>` and
+`<upload 7>`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ FOLDER = "empty/"
 PAST, FUTURE = "Mon, 01 Jan 2001 00:00:00 GMT", "Fri, 01 Jan 2100 00:00:00 GMT"
 MIN_PART_BYTES = 5 * 1024 * 1024
 BAD_SHARE = 0.04
-"""How often an argument is one that a server should refuse."""
+"""The probability that an argument is invalid."""
 DIGESTS: dict[str, Callable[[bytes], bytes]] = {
     "CRC32": lambda data: zlib.crc32(data).to_bytes(4),
     "CRC32C": lambda data: checksums.crc32c(data).to_bytes(4),
@@ -46,7 +47,7 @@ class Request(NamedTuple):
     headers: dict[str, str]
     body: str | int
     is_invalid: bool = False
-    """One of its arguments was drawn from the bad ones."""
+    """Whether one of its arguments was drawn from the invalid values."""
 
     def __str__(self) -> str:
         query = "&".join(f"{name}={value}" for name, value in self.query.items())
@@ -56,22 +57,22 @@ class Request(NamedTuple):
 
 @functools.cache
 def content(size: int) -> bytes:
-    """The same bytes for the same size, in every version of Python."""
+    """Return bytes that depend only on the size, in every version of Python."""
     return hashlib.shake_128(str(size).encode()).digest(size)
 
 
 def encoded(digest: bytes) -> str:
-    """As checksums travel."""
+    """Encode a digest in base64, as in checksum headers."""
     return base64.b64encode(digest).decode()
 
 
 def element(name: str, *children: object) -> str:
-    """XML; the children are XML already."""
+    """Return an XML element. The children must already be XML."""
     return f"<{name}>{''.join(map(str, children))}</{name}>"
 
 
 def sequence(seed: int, steps: int) -> list[Request]:
-    """At least so many requests; the first creates the bucket."""
+    """Return at least `steps` requests, the first of which creates the bucket."""
     draw = _Generator(seed)
     draw.create_bucket()
     weights = {
@@ -85,7 +86,7 @@ def sequence(seed: int, steps: int) -> list[Request]:
 
 
 class _Generator:
-    """Each public method appends the requests of one kind of work."""
+    """Each public method appends the requests for one kind of operation."""
 
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
@@ -95,7 +96,7 @@ class _Generator:
         self._keys = KEYS if self._is_versioned else (*KEYS, FOLDER)
         self._writes: list[int] = []
         self._present: set[str] = set()
-        """Keys that probably exist. If-Match and deletes of others are rare, for they end the comparison."""
+        """Keys that probably exist. If-Match and deletes rarely use other keys, as that ends the comparison."""
         self._is_invalid = self._has_markers = False
 
     def create_bucket(self) -> None:
@@ -239,7 +240,7 @@ class _Generator:
         self._writes.append(self._add("CompleteMultipartUpload", "POST", key, upload, headers, body))
 
     def _part(self, key: str, upload: dict[str, str], number: int, size: int, algorithm: str) -> str:
-        """Upload or copy a part; its entry in the list that completes the upload."""
+        """Upload or copy a part, and return its entry for CompleteMultipartUpload."""
         query = upload | {"partNumber": self._value([str(number)], ["0", "10001"])}
         if not algorithm and size < MIN_PART_BYTES and self._chance(0.4):
             span = self._one({}, {"x-amz-copy-source-range": self._value(["bytes=0-0", "bytes=2-9"], ["bytes=2-"])})
@@ -257,7 +258,7 @@ class _Generator:
         return len(self.requests) - 1
 
     def _list_markers(self) -> None:
-        """The answer to a delete does not always show that MinIO has inserted no marker."""
+        """List the versions, because a delete's response does not always show that MinIO inserted no marker."""
         if self._is_versioned:
             self._has_markers = True
             self._add("ListObjectVersions after a delete", "GET", "", {"versions": ""})
@@ -278,7 +279,7 @@ class _Generator:
         return self.random.choice(bad if is_bad else good)
 
     def _target(self) -> tuple[str, dict[str, str]]:
-        """Mostly a key that was written, sometimes with one of its versions."""
+        """Choose a key, usually one that was written, and sometimes one of its versions."""
         if self._chance(0.1):
             return self._one(*KEYS), {}
         step = self.random.choice(self._writes)
@@ -293,7 +294,7 @@ class _Generator:
         return key, query
 
     def _etag(self, key: str) -> str:
-        """Mostly that of the last write to the key."""
+        """Choose an ETag, usually that of the last write to the key."""
         steps = [step for step in self._writes if self.requests[step].key == key]
         return f"<etag {steps[-1]}>" if steps and self._chance(0.6) else f'"{"0" * 32}"'
 
@@ -313,7 +314,7 @@ class _Generator:
         return {name: self._value([encoded(DIGESTS[algorithm](data))], [encoded(DIGESTS[algorithm](b"other")), "x"])}
 
     def _properties(self) -> dict[str, str]:
-        """What is stored with an object."""
+        """Choose the metadata headers to store with an object."""
         values = {
             "content-type": self._one("text/plain", "application/json; charset=utf-8"), "content-encoding": "gzip",
             "cache-control": "max-age=60", "content-disposition": 'attachment; filename="a b"', "expires": FUTURE,

@@ -1,7 +1,7 @@
-"""Send a sequence to one server, and write its answers in a form that another server's can be compared with.
+"""Sends a sequence to one server and normalizes the responses, so that they can be compared with another server's.
 
-An answer becomes fields: `status` with the code of an error, each header by its name, and each XML element by its
-path. Times, ids and the text of messages, in which any two servers differ, are replaced or left out.
+A response becomes fields: `status` (with any error code), each header by name and each XML element by path. Times, IDs
+and message texts, which always differ between servers, are replaced or omitted.
 """
 
 from __future__ import annotations
@@ -33,18 +33,18 @@ NEXT_PAGE = {
 }
 PAGING = re.compile(r"(Next)?(ContinuationToken|\w*Marker)")
 UNKNOWN = {"version": "null", "etag": f'"{"1" * 32}"', "upload": "none"}
-"""For references to a step that failed."""
+"""Substitutes for references to a step that failed."""
 
 
 class Step(NamedTuple):
-    """A request, and the fields of its answer."""
+    """A request and the fields of its response."""
 
     request: Request
     fields: Fields
 
 
 def transcript(port: int, bucket: str, requests: Iterable[Request], *, read_state: bool = False) -> Iterator[Step]:
-    """The answers to the requests; with `read_state`, then to those that read all that the bucket holds."""
+    """Yield each request with its response. With `read_state`, also read the bucket's final contents."""
     session = _Session(port, bucket)
     followed = itertools.chain(requests, session.state() if read_state else ())
     return itertools.starmap(session.run, enumerate(followed))
@@ -55,9 +55,9 @@ class _Session:
         self._send = S3Client([port])
         self._bucket = bucket
         self._values = {BUCKET: bucket}
-        """What references stand for."""
+        """The value of each reference."""
         self._references = {bucket: BUCKET}
-        """The other way, for ids."""
+        """The reverse mapping, for IDs."""
 
     def run(self, number: int, request: Request) -> Step:
         answer = self._ask(request)
@@ -73,7 +73,7 @@ class _Session:
         return Step(request, fields)
 
     def state(self) -> Iterator[Request]:
-        """Requests for the list of versions, and for the content, headers and tags of each."""
+        """Yield requests for the list of versions, and for the content, headers and tags of each."""
         listing = Request("ListObjectVersions", "GET", "", {"versions": ""}, {}, "")
         yield listing
         for version in ElementTree.fromstring(self._ask(listing).body).iterfind("{*}Version"):
@@ -144,7 +144,7 @@ def _status(answer: Answer) -> str:
 
 
 def _leaves(document: bytes) -> Iterator[tuple[str, str]]:
-    """Path below the root and text of each element without children. Tags, and keys of a batch, have no order."""
+    """Yield the path and text of each leaf element. Tags and batch results are unordered, so they are sorted."""
     def walk(parent: ElementTree.Element, path: str) -> Iterator[tuple[str, str]]:
         children = list(parent)
         if parent.tag.endswith(("TagSet", "DeleteResult")):
@@ -158,7 +158,7 @@ def _leaves(document: bytes) -> Iterator[tuple[str, str]]:
 
 
 def _next_page(request: Request, answer: Answer) -> dict[str, str]:
-    """The parameters that ask for it, as the SDKs' paginators find them; none after the last page."""
+    """Return the query parameters for the next page, as SDK paginators do. Empty after the last page."""
     found = dict(_leaves(answer.body))
     if found.get("IsTruncated") != "true":
         return {}

@@ -1,7 +1,7 @@
-"""Those who mean harm to a node, for the tests and for `python -m devtools.bench attack`.
+"""Denial-of-service attacks on a test node, for the tests and for `python -m devtools.bench attack`.
 
-`python -m devtools.harness.attacks NAME ADDRESS < SECRET` attacks until it is killed, with a real certificate of the
-cluster where the attack is a member's. It says `begun` once it is under way.
+`python -m devtools.harness.attacks NAME ADDRESS < SECRET` prints `begun` once it is under way, and runs until it is
+killed. Attacks by a member use a valid cluster certificate.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ GHOSTS = 10_000
 ROWS = 1000
 PINS_AT_ONCE = 250
 SILENT = 300
-"""Connections that one slow attacker keeps, or tries to."""
+"""The number of connections that a slow attacker tries to hold."""
 THREADS = 4
 PAUSE_S = 0.2
 CLIENT_HELLO = b"\x16\x03\x01\x3f\xff\x01" + bytes(1000)
-"""How a TLS handshake begins that says it will be long."""
+"""The start of a TLS handshake record that announces a large length."""
 
 
 class Target:
-    """A node, and what a member needs to talk to it."""
+    """The node under attack, and the credentials to reach it as a member."""
 
     def __init__(self, address: str, secret: str, folder: Path) -> None:
         self.address = address
@@ -63,11 +63,11 @@ class Target:
         self.member = Member(self.id, "evil", ("127.0.0.1:9",), incarnation=int(time.time() * 1000))
 
     def plain(self) -> socket.socket:
-        """A connection without TLS."""
+        """Open a connection without TLS."""
         return socket.create_connection(split_address(self.address), timeout=10.0)
 
     def connect(self) -> Connection:
-        """As a member."""
+        """Open a connection as a member."""
         connection = connect(self.address, self.context, 10.0, None)
         try:
             connection.request("HELLO", wire.VERSION, self.id, "0" * 16, 0)
@@ -77,14 +77,14 @@ class Target:
         return connection
 
     def news(self, rows: list[Member]) -> bytes:
-        """Membership news of this member."""
+        """Encode a membership broadcast from this member."""
         return wire.dump_json(news_to_wire(self.member, rows))
 
 
-# --- strangers ---------------------------------------------------------------------------------------
+# --- unauthenticated clients -------------------------------------------------------------------------
 
 def trickle(target: Target) -> Iterator[None]:
-    """Many connections that begin a handshake and send a byte now and then."""
+    """Hold many connections that begin a handshake and occasionally send a byte."""
     return _slowly(target.plain, CLIENT_HELLO)
 
 
@@ -108,7 +108,7 @@ def _slowly(open_one: Callable[[], socket.socket], text: bytes) -> Iterator[None
 
 
 def handshakes(target: Target) -> Iterator[None]:
-    """TLS handshakes without a certificate of the cluster, one after the other."""
+    """Repeat TLS handshakes without a cluster certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     while True:
@@ -118,7 +118,7 @@ def handshakes(target: Target) -> Iterator[None]:
 
 
 def knocks(target: Target) -> Iterator[None]:
-    """Connections that are closed at once, one after the other."""
+    """Repeatedly open a connection and close it immediately."""
     while True:
         with contextlib.suppress(OSError):
             target.plain().close()
@@ -128,7 +128,7 @@ def knocks(target: Target) -> Iterator[None]:
 # --- members -----------------------------------------------------------------------------------------
 
 def connections(target: Target) -> Iterator[None]:
-    """As many connections as it can get, each of which then says nothing."""
+    """Open as many connections as possible, and leave them idle."""
     kept = []
     while True:
         with contextlib.suppress(errors.P2pfsError):
@@ -137,7 +137,7 @@ def connections(target: Target) -> Iterator[None]:
 
 
 def crawl(target: Target) -> Iterator[None]:
-    """As many connections as it can get, on each of which a request comes byte by byte."""
+    """Open as many connections as possible, and send a request byte by byte on each."""
     context = target.context
 
     def open_one() -> socket.socket:
@@ -147,7 +147,7 @@ def crawl(target: Target) -> Iterator[None]:
 
 
 def _speak(target: Target, say: Callable[[Connection], object]) -> Iterator[None]:
-    """The same over and over, on one connection as long as it lasts."""
+    """Repeat a request forever, reconnecting when the connection is lost."""
     while True:
         with contextlib.suppress(errors.P2pfsError), contextlib.closing(target.connect()) as connection:
             while True:
@@ -158,7 +158,7 @@ def _speak(target: Target, say: Callable[[Connection], object]) -> Iterator[None
 
 
 def ghosts(target: Target) -> Iterator[None]:
-    """Ten thousand members that do not exist, over and over, each with all the capacity that there may be."""
+    """Repeatedly announce ten thousand nonexistent members, each with the maximum capacity."""
     numbers = itertools.count()
 
     def say(connection: Connection) -> None:
@@ -174,7 +174,7 @@ def ghosts(target: Target) -> Iterator[None]:
 
 
 def clocks(target: Target) -> Iterator[None]:
-    """Incarnations and stamps of all times: the last one that is taken, the last one that there is, none."""
+    """Send extreme incarnations and timestamps: zero, near the limit of what is accepted, and the largest possible."""
     numbers = itertools.count()
 
     def say(connection: Connection) -> None:
@@ -192,7 +192,7 @@ def clocks(target: Target) -> Iterator[None]:
 
 
 def pins(target: Target) -> Iterator[None]:
-    """A million pins of roots that are nowhere, and more."""
+    """Send an endless stream of pins whose roots do not exist."""
     numbers = itertools.count()
 
     def say(connection: Connection) -> None:
@@ -210,7 +210,7 @@ def _pin(number: int, stamp: int, origin: str) -> Pin:
 
 
 def questions(target: Target) -> Iterator[None]:
-    """Which of thousands of blocks are here, and all that is in the catalog, over and over."""
+    """Repeatedly send HAVE for thousands of blocks, and request a whole catalog partition."""
     body = b"\n".join(str(CID(RAW, multihash(SHA2_256, b"%d" % number))).encode() for number in range(4096))
 
     def say(connection: Connection) -> None:
@@ -221,7 +221,7 @@ def questions(target: Target) -> Iterator[None]:
 
 
 def readers(target: Target) -> Iterator[None]:
-    """As many requests for large answers as it can make, of which it takes a little now and then."""
+    """Start as many large reads as possible without consuming the responses."""
     with contextlib.closing(target.connect()) as connection:
         rows = [json.loads(line) for part in connection.stream("PINS") for line in part.splitlines()]
     largest = max(rows, key=lambda row: row["size"])["cid"]
@@ -239,12 +239,12 @@ ATTACKS: dict[str, Callable[[Target], Iterator[None]]] = {
     )
 }
 ALONE = {"trickle", "crawl"}
-"""They do all of it in one thread."""
+"""Attacks that run in a single thread."""
 
 
 @contextlib.contextmanager
 def under_attack(name: str, address: str, secret: str) -> Iterator[None]:
-    """A process that attacks a node as long as the `with` block lasts."""
+    """Run a process that attacks a node for the duration of the `with` block."""
     process = subprocess.Popen(
         [sys.executable, "-m", "devtools.harness.attacks", name, address],
         stdin=subprocess.PIPE,
@@ -269,7 +269,7 @@ def under_attack(name: str, address: str, secret: str) -> Iterator[None]:
 
 
 def main(name: str, address: str) -> None:
-    """Attack, in some threads."""
+    """Run the attack until the process is killed."""
     with tempfile.TemporaryDirectory() as folder:
         target = Target(address, sys.stdin.read().strip(), Path(folder))
     begun = threading.Event()

@@ -1,4 +1,4 @@
-"""Debian's Chromium without a screen, for tests of the dashboard and for looks at it."""
+"""Headless Chromium from Debian, for testing the dashboard and taking screenshots."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ CLOSED = (
     "--headless=new", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
     "--disable-component-update", "--disable-sync", "--disable-dev-shm-usage", "--hide-scrollbars",
 )
-"""It asks nobody but the page's own host."""
+"""Flags for a headless browser that contacts only the page's own host."""
 
 
 class Browser(webdriver.Chrome):
-    """A browser of its own; leaving the `with` block ends it and removes its files."""
+    """A browser with a temporary profile. Leaving the `with` block quits it and removes its files."""
 
     def __init__(self, width: int = 1400, height: int = 1000, is_dark: bool = False) -> None:
         assert CHROMIUM and DRIVER, "apt-get install chromium chromium-driver"
@@ -29,32 +29,32 @@ class Browser(webdriver.Chrome):
         for flag in (*CLOSED, f"--user-data-dir={self._folder}", f"--window-size={width},{height}"):
             options.add_argument(flag)
         if os.geteuid() == 0:
-            options.add_argument("--no-sandbox")  # or it does not start
+            options.add_argument("--no-sandbox")  # required when running as root
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         super().__init__(options, Service(DRIVER))
         self.resize(width, height)
         self.dim(is_dark)
 
     def resize(self, width: int, height: int = 1000) -> None:
-        """The page's own size: a window is not narrower than some 500 pixels."""
+        """Set the viewport size directly, because a window cannot be narrower than about 500 pixels."""
         self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {
             "width": width, "height": height, "deviceScaleFactor": 1, "mobile": False,
         })
 
     def dim(self, is_dark: bool) -> None:
-        """What the system says of the colours that its user likes."""
+        """Emulate the user's preference for a dark or light colour scheme."""
         self.execute_cdp_cmd("Emulation.setEmulatedMedia", {
             "features": [{"name": "prefers-color-scheme", "value": "dark" if is_dark else "light"}],
         })
 
     def picture(self, path: Path) -> None:
-        """All of the page, or its first 1600 pixels, as a PNG."""
+        """Save the whole page, up to a height of 1600 pixels, as a PNG."""
         height = self.execute_script("return document.documentElement.scrollHeight")
         width = self.execute_script("return innerWidth")
         self.resize(width, min(1600, max(600, height)))
         self.save_screenshot(str(path))
 
     def quit(self) -> None:
-        """End it."""
+        """Quit the browser and remove its profile."""
         super().quit()
         shutil.rmtree(self._folder, ignore_errors=True)

@@ -33,7 +33,7 @@ class ShiftedClock:
         )
 
     def shift(self, ahead_s: float) -> None:
-        """From now on the clock is so far ahead of the real one; behind, if negative."""
+        """Set the clock `ahead_s` seconds ahead of real time, or behind it if negative."""
         self.ahead_s = round(ahead_s)
         new = self._file.with_suffix(".new")
         new.write_text(f"{self.ahead_s:+d}\n")

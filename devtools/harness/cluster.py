@@ -37,20 +37,21 @@ CLI = ROOT / "bin" / "p2pfs-cli"
 CONFIG = ROOT / "conf" / "node.ini"
 READY_S = 60.0
 LONGEST_PAUSE_S = 0.2
-"""Between two looks at what is waited for."""
+"""The maximum interval between polls in `wait_until`."""
 LONGEST = 80
-"""Bytes of a folder's path that leave room for `/NAME/control.sock`."""
+"""The longest directory path that leaves space for `/NAME/control.sock` in a socket address."""
 FIRST_PORT, RESERVED = 10_000, 200
-"""Where ports for nodes begin, and how many of the last ones a process keeps for itself."""
+"""The lowest port for nodes, and how many recently allocated ports a process keeps reserved."""
 is_warm = False
-"""Set by tests: nodes and commands that need nothing special are forked from a process that has all imports."""
+"""Set by tests. Nodes and commands with no special needs are then forked from a process with all modules imported."""
 _reserved: collections.deque[socket.socket] = collections.deque()
 
 
 def wait_until(condition: Callable[[], Any], seconds: float, what: str) -> Any:
-    """The first true value of `condition`, asked every 5 ms, and less often later. Raises TimeoutError.
+    """Poll `condition` and return its first true value. Raises TimeoutError.
 
-    What takes work to ask, a command say, is asked less often, too: those who are waited for need the cores.
+    The interval starts at 5 ms and grows. Expensive conditions, such as commands, are polled less often, to leave CPU
+    for the processes being waited for.
     """
     end = time.monotonic() + seconds
     pause_s = 0.005
@@ -66,19 +67,19 @@ def wait_until(condition: Callable[[], Any], seconds: float, what: str) -> Any:
 
 
 def _used_s() -> float:
-    """CPU seconds of this process, and of its children that have ended. A busy machine makes them no more."""
+    """Return the CPU seconds of this process and its finished children, which do not depend on machine load."""
     return sum(os.times()[:4])
 
 
 def free_port() -> int:
-    """A TCP port on loopback that nobody has, and that nobody is given before the one who asked listens on it.
+    """Return a free loopback TCP port, reserved against other callers until it can be used.
 
-    The system gives it to no connection either, so that a node finds it free when it starts again.
+    It is below the ephemeral range, so it is still free when a node restarts.
     """
     for port in random.choices(range(FIRST_PORT, _first_of_the_system()), k=1000):
         name, probe = socket.socket(socket.AF_UNIX), socket.socket()
         with probe, contextlib.suppress(OSError):
-            # A name that is known to all processes, and goes with the one that has it.
+            # An abstract socket name is a machine-wide lock that is released when its holder exits.
             name.bind(f"\0p2pfs-port-{port}")
             probe.bind(("127.0.0.1", port))
             _reserved.append(name)
@@ -90,14 +91,14 @@ def free_port() -> int:
 
 
 def _first_of_the_system() -> int:
-    """Ports from here on are those of outgoing connections, where there is room below them."""
+    """Return the start of the ephemeral port range, or 65536 if too few ports lie below it."""
     first = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     return first if first > 2 * FIRST_PORT else 65536
 
 
 @functools.cache
 def reachable(folder: Path) -> Path:
-    """The folder, or where its path is too long for sockets below it (107 bytes, unix(7)), a link that goes at exit."""
+    """Return the folder, or a temporary symlink to it if its path is too long for sockets (107 bytes, unix(7))."""
     if len(os.fsencode(folder)) <= LONGEST:
         return folder
     link = Path(tempfile.mkdtemp(prefix="p2pfs-", dir="/tmp")) / "to"
@@ -108,7 +109,7 @@ def reachable(folder: Path) -> Path:
 
 
 def clean_environment() -> dict[str, str]:
-    """This environment without settings of ours."""
+    """Return the environment without P2PFS_ variables."""
     return {key: value for key, value in os.environ.items() if not key.startswith("P2PFS_")}
 
 
@@ -116,7 +117,7 @@ def run(
     program: Path, *words: str, prefix: Sequence[str] = (), env: dict[str, str] | None = None, input: str = "",
     **options: Any,
 ) -> subprocess.CompletedProcess[str]:
-    """A command of p2pfs to its end, its output kept as text; `options` as subprocess takes them."""
+    """Run a p2pfs command and capture its output as text. `options` are passed to subprocess."""
     env = env or dict(os.environ)
     if "stdin" not in options:
         options["input"] = input.encode()
@@ -142,21 +143,21 @@ class Node:
         self.log_path = folder / f"{name}.log"
         self.options = {
             "node.name": name, "node.data_dir": str(self.data_dir), "node.listen": self.address,
-            "gateway.listen": "", "s3.listen": "", **options,  # or all would want the same port
+            "gateway.listen": "", "s3.listen": "", **options,  # otherwise all nodes would use the same ports
         }
         self.environment: dict[str, str] = {}
         """More environment variables for the process."""
         self.prefix: list[str] = []
-        """A command that runs the node's as its own process: `ip netns exec NAME`."""
+        """A command prefix that execs the node, such as `ip netns exec NAME`."""
         self.program = NODE
         self.config = CONFIG
-        """The configuration file; `options` come on top, and stay what they are over a SIGHUP."""
+        """The configuration file. `options` override it, also after a SIGHUP."""
         self.process: subprocess.Popen[bytes] | forkserver.Process | None = None
         self.ready_s = 0.0
         """Seconds from the start of the process to its READY."""
 
     def make(self, *words: str, **kwargs: Any) -> subprocess.CompletedProcess[str]:
-        """Run `p2pfs-node init` or `join` for this node, which starts from the file that this wrote, if it did."""
+        """Run `p2pfs-node init` or `join`. On success, the node will start from the configuration file it wrote."""
         file = self.folder / f"{self.name}.conf" / "node.ini"
         overrides = [word for key, value in self.options.items() for word in ("-o", f"{key}={value}")]
         words = (words[0], "-c", str(file), *overrides, *words[1:])
@@ -166,7 +167,7 @@ class Node:
         return done
 
     def start(self, *, wait: bool = True) -> Node:
-        """Start the process; with `wait`, return when it said READY (by the systemd protocol)."""
+        """Start the process. With `wait`, return once it has reported READY through sd_notify."""
         self.data_dir.mkdir(parents=True, exist_ok=True)
         notify = self.folder / f"{self.name}.notify"
         notify.unlink(missing_ok=True)
@@ -203,7 +204,7 @@ class Node:
         raise RuntimeError(f"{self.name} did not become ready:\n{self.log()[-3000:]}")
 
     def log(self) -> str:
-        """All that the node wrote so far."""
+        """Return the node's log so far."""
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
     def cli(self, *args: str, check: bool = True, **kwargs: Any) -> subprocess.CompletedProcess[str]:
@@ -218,12 +219,12 @@ class Node:
         return [json.loads(line) for line in self.cli("--json", *args, **kwargs).stdout.splitlines()]
 
     def states(self) -> dict[str, str]:
-        """Name to state of every member, as this node sees it. Raises P2pfsError."""
+        """Return the state of each member by name, as this node sees it. Raises P2pfsError."""
         with Client(str(self.control)) as client:
             return {row.name: row.state for row in client.peers()}
 
     def sees_alive(self) -> set[str]:
-        """Names of the members that live; nobody while this node does not answer."""
+        """Return the names of the members that this node sees as alive, or none if it is unreachable."""
         with contextlib.suppress(errors.Unreachable):
             return {name for name, state in self.states().items() if state == "alive"}
         return set()
@@ -251,7 +252,7 @@ class Node:
             self.process.wait(30)
 
     def stop(self, seconds: float = 60.0) -> int:
-        """SIGTERM, and its exit code."""
+        """Send SIGTERM and return the exit code."""
         assert self.process is not None
         if self.process.poll() is None:
             self.signal(signal.SIGCONT)
@@ -259,16 +260,16 @@ class Node:
         return self.process.wait(seconds)
 
     def is_still(self) -> bool:
-        """None of its threads runs: SIGSTOP has come to all of them, but for those that wait for a disk (D)."""
+        """Return whether every thread has been stopped by SIGSTOP or is waiting for the disk (state D)."""
         assert self.process is not None
         states = []
         for task in Path(f"/proc/{self.process.pid}/task").iterdir():
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended meanwhile
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the thread has exited
                 states.append((task / "stat").read_text().rsplit(")", 1)[1].split()[0])
         return set(states) <= {"T", "D"}
 
     def memory(self, what: str = "VmRSS") -> int:
-        """Resident bytes of the process now; `VmHWM`: at most so far."""
+        """Return the process's resident memory in bytes, or its peak with `VmHWM`."""
         assert self.process is not None
         for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
             if line.startswith(what + ":"):
@@ -283,7 +284,7 @@ class Node:
 
 
 class Cluster(Started):
-    """Some nodes with one secret; the first is the seed of the others. Leaving the `with` block ends them all."""
+    """Nodes that share a secret, with the first as the seed. Leaving the `with` block kills them all."""
 
     def __init__(self, folder: Path, size: int, **options: str) -> None:
         self.folder = folder
@@ -295,7 +296,7 @@ class Cluster(Started):
             node.options["cluster.seeds"] = self.nodes[0].address
 
     def start(self) -> Cluster:
-        """Start all and wait until everybody sees everybody alive."""
+        """Start all nodes and wait until each sees all others alive."""
         for node in self.nodes:
             node.start(wait=False)
         self.wait_alive()
@@ -312,7 +313,7 @@ class Cluster(Started):
 
     @contextlib.contextmanager
     def standing_still(self) -> Iterator[None]:
-        """All running nodes stopped in the middle of whatever they do, for a look at all disks at one moment."""
+        """Freeze all running nodes with SIGSTOP, so that their disks can be inspected at a single point in time."""
         nodes = self.running()
         try:
             for node in nodes:
@@ -324,7 +325,7 @@ class Cluster(Started):
                 node.signal(signal.SIGCONT)
 
     def running(self) -> list[Node]:
-        """Nodes whose process lives."""
+        """Return the nodes whose process is running."""
         return [node for node in self.nodes if node.process is not None and node.process.poll() is None]
 
     def __getitem__(self, number: int) -> Node:
@@ -334,7 +335,7 @@ class Cluster(Started):
         return iter(self.nodes)
 
     def close(self) -> None:
-        """Kill whatever runs."""
+        """Kill all running nodes."""
         for node in self.running():
             node.signal(signal.SIGCONT)
             node.kill()

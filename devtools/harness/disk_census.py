@@ -1,8 +1,7 @@
-"""The truth about a cluster: what lies on its disks, found by walking them.
+"""Takes a census of the blocks on a cluster's disks, as ground truth for `status` and `explain`.
 
-Nothing here asks a node, and nothing uses p2pfs's own store or status: files are listed and hashed by hand, and the
-DAG of a root is walked over them. So what `status` and `explain` say can be held against it. Data directories may be
-those of running nodes, but what changes meanwhile is seen as it was at some moment; for the catalog stop the node.
+It contacts no node and does not use p2pfs's block store: it lists and hashes the files itself, and walks DAGs over
+them. Nodes may be running, but the result is then not an atomic snapshot. Stop a node before reading its catalog.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ _PREFIXES = {None: b"\x12\x20", ".blake3": b"\x1e\x20"}
 SETTLED_NS = 1_000_000_000
 
 _Mark = tuple[int, int, int]
-"""Inode, size and time of the last change of the inode (ns): a file that has the same three was not written to."""
+"""Inode, size and ctime in nanoseconds. A file for which all three are unchanged was not written to."""
 
 
 class Disk(NamedTuple):
@@ -40,41 +39,41 @@ class Disk(NamedTuple):
 
     name: str
     blocks: dict[Multihash, Path]
-    """Valid copies: the bytes have the hash that names the file."""
+    """Valid replicas, whose content matches the hash in the file name."""
     bad: list[Path]
-    """Files under a block's name whose bytes it does not name: partial, damaged, or no files."""
+    """Entries named like a block that are partial, corrupt or not regular files."""
     foreign: list[Path]
-    """What else lies below `blocks`."""
+    """Any other entries below `blocks`."""
     leftovers: list[Path]
-    """Files on their way in: all of `temp`, and *.temp beside the catalog."""
+    """Temporary files: everything in `temp`, and *.temp next to the catalog."""
     quarantined: int
 
 
 class Root(NamedTuple):
-    """The copies of all blocks below one root."""
+    """The replica counts of all blocks below one root."""
 
     cid: CID
     blocks: int
     bytes: int
     branches: dict[Multihash, int]
-    """Copies of each branch."""
+    """The number of replicas of each branch block."""
     leaves: dict[Multihash, int]
     lost: list[Multihash]
-    """Blocks without a valid copy; what only a lost branch lists is not known and not counted."""
+    """Blocks without a valid replica. Blocks reachable only through a lost branch are unknown and not counted."""
 
     @property
     def fewest(self) -> int:
-        """Copies of the block that has the fewest."""
+        """The lowest replica count of any block."""
         return min((*self.branches.values(), *self.leaves.values()), default=0)
 
     def below(self, leaf_copies: int, branch_copies: int) -> int:
-        """Blocks with fewer copies than that."""
+        """Count the blocks with fewer replicas than given."""
         few = [count for count in self.leaves.values() if count < leaf_copies]
         return len(few) + len([count for count in self.branches.values() if count < branch_copies])
 
 
 class Record(NamedTuple):
-    """A row of a catalog, as far as truth is concerned."""
+    """The fields of a catalog row that the census needs."""
 
     cid: CID
     name: str
@@ -85,13 +84,13 @@ class Record(NamedTuple):
 
 
 class Truth:
-    """Walks disks. One that is kept remembers which files it has hashed, and hashes only what changed since."""
+    """Scans data directories. It remembers the files it has verified, and rehashes only those that changed."""
 
     def __init__(self) -> None:
         self._good: dict[Path, _Mark] = {}
 
     def disk(self, data_dir: Path, name: str = "", *, rehash: bool = False) -> Disk:
-        """The census of one data directory; with `rehash`, every byte is read, whatever was seen before."""
+        """Return the census of one data directory. With `rehash`, every file is read again."""
         found = Disk(name or data_dir.name, {}, [], [], list(leftovers(data_dir)), _count(data_dir / "quarantine"))
         root = data_dir / "blocks"
         for path in _files(root):
@@ -102,7 +101,7 @@ class Truth:
             try:
                 is_good = self._is_good(path, named[2], named[3], rehash)
             except FileNotFoundError:
-                continue  # collected, or quarantined, since it was listed
+                continue  # garbage-collected or quarantined since it was listed
             if is_good:
                 found.blocks[_PREFIXES[named[3]] + bytes.fromhex(named[2])] = path
             else:
@@ -119,14 +118,14 @@ class Truth:
         data = path.read_bytes()
         real = blake3.blake3(data).hexdigest() if suffix else hashlib.sha256(data).hexdigest()
         self._good.pop(path, None)
-        # Younger ones might change again without a later time to show for it.
+        # A more recently changed file could change again without getting a new ctime.
         if real == digest and time.time_ns() - before.st_ctime_ns > SETTLED_NS:
             self._good[path] = mark
         return real == digest
 
 
 def count_root(disks: Sequence[Disk], root: CID) -> Root:
-    """The copies of every block of a DAG. Raises Malformed for one that cannot be walked."""
+    """Count the replicas of every block of a DAG. Raises Malformed if it cannot be walked."""
     root_bytes = _load(disks, root) if not root.is_identity else b""
     branches: dict[Multihash, int] = {}
     leaves: dict[Multihash, int] = {}
@@ -161,9 +160,9 @@ def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
 
 
 def catalog(data_dir: Path) -> dict[tuple[CID, str], Record]:
-    """All records of a stopped node's catalog, tombstones among them, by CID and name. Raises sqlite3.Error."""
+    """Return a stopped node's catalog records by CID and name, including tombstones. Raises sqlite3.Error."""
     with tempfile.TemporaryDirectory(prefix="p2pfs-truth-") as folder:
-        # A copy: opening the original would fold its log into it, and lock it.
+        # Use a copy, because opening the original would checkpoint its WAL and lock it.
         for path in data_dir.glob("catalog.sqlite*"):
             shutil.copy(path, folder)
         db = sqlite3.connect(Path(folder) / "catalog.sqlite")
@@ -177,13 +176,13 @@ def catalog(data_dir: Path) -> dict[tuple[CID, str], Record]:
 
 
 def leftovers(data_dir: Path) -> Iterator[Path]:
-    """Files that are, or were when a crash came, on their way in."""
+    """Yield temporary files that are being written or were left by a crash."""
     yield from _files(data_dir / "temp")
     yield from data_dir.glob("*.temp")
 
 
 def _files(folder: Path) -> Iterator[Path]:
-    """Whatever is in the folders of a folder, and what of it is no folder."""
+    """Yield the entries of each subdirectory, and the top-level entries that are not directories."""
     for first in sorted(folder.iterdir()) if folder.is_dir() else []:
         if first.is_dir() and not first.is_symlink():
             yield from sorted(first.iterdir())
@@ -196,9 +195,7 @@ def _count(folder: Path) -> int:
 
 
 def main() -> int:
-    """`python -m devtools.harness.disk_census [--root=CID]... DATA_DIR...`: the census; exit 1 when something is bad or
-    lost.
-    """
+    """Print the census of the given data directories. Return 1 if anything is corrupt, foreign or lost."""
     parser = argparse.ArgumentParser(
         prog="python -m devtools.harness.disk_census", description="what lies on the disks of some nodes"
     )

@@ -1,7 +1,7 @@
-"""Processes that start warm: forked from one that has imported what `bin/p2pfs-node` or `bin/p2pfs-cli` imports.
+"""Starts `p2pfs-node` and `p2pfs-cli` quickly, by forking a process that has already imported their modules.
 
-A short command and a node's start spend most of their time on imports. What runs here is the same `main`, in a process
-of its own that is a child of the caller. For tests only: what is measured or shown starts as people start it.
+Imports dominate the startup of a node or a short command. The forked process runs the same `main` and becomes a child
+of the caller. This is for tests only: benchmarks and demos start processes the normal way.
 """
 
 from __future__ import annotations
@@ -29,15 +29,15 @@ PACKAGES = {
     "p2pfs-node": ("p2pfs.daemon", "p2pfs.core", "p2pfs.store", "p2pfs.net", "p2pfs.node", "p2pfs.setup"),
     "p2pfs-cli": ("p2pfs.cli", "p2pfs.core", "p2pfs.crypt", "p2pfs.net", "p2pfs.client"),
 }
-"""By command: first what has its `main`, then what that imports sooner or later."""
+"""For each command, the module with its `main`, followed by the packages that it eventually imports."""
 MAX_BYTES = 128 * 1024
 PR_SET_CHILD_SUBREAPER = 36
 EARLY = ("PYTHON", "GEVENT", "LC_", "LANG", "LD_")
-"""How variables begin that an interpreter or a library reads when it is loaded."""
+"""Prefixes of the environment variables that the interpreter or a library reads at load time."""
 
 
 def is_enough(environment: Mapping[str, str]) -> bool:
-    """Nothing in this environment would have changed what is loaded already."""
+    """Return whether this environment has the same load-time variables as the fork server."""
     return _early(environment) == _AT_START
 
 
@@ -49,7 +49,7 @@ _AT_START = _early(os.environ)
 
 
 class Process:
-    """A child of this process, with as much of `subprocess.Popen` as nodes and commands need."""
+    """A child process, with the subset of `subprocess.Popen` that nodes and commands need."""
 
     def __init__(self, pid: int) -> None:
         self.pid = pid
@@ -65,7 +65,7 @@ class Process:
             return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """The exit code, once it has ended. Raises subprocess.TimeoutExpired."""
+        """Wait for the process and return its exit code. Raises subprocess.TimeoutExpired."""
         if (code := self.poll()) is not None:
             return code
         over = os.pidfd_open(self.pid)
@@ -78,7 +78,7 @@ class Process:
         return code
 
     def send_signal(self, number: int) -> None:
-        """Nothing happens once it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
@@ -100,7 +100,7 @@ def run(
     command: str, *words: str, env: Mapping[str, str], cwd: str | Path = ".",
     input: bytes = b"", stdin: IO[Any] | None = None, timeout: float | None = None,
 ) -> subprocess.CompletedProcess[bytes]:
-    """Run a command to its end. Raises subprocess.TimeoutExpired, and has killed it then."""
+    """Run a command to completion. On a timeout, kill it and raise subprocess.TimeoutExpired."""
     with _nameless(input) as given, _nameless() as out, _nameless() as err:
         process = popen(command, *words, env=env, cwd=cwd, stdin=stdin or given, stdout=out, stderr=err)
         try:
@@ -127,7 +127,7 @@ def _content(file: IO[bytes]) -> bytes:
 
 @functools.cache
 def _server(command: str) -> tuple[socket.socket, threading.Lock]:
-    # What the server starts is left an orphan at once: then it is ours.
+    # The server orphans each process that it starts, which makes it a child of this subreaper.
     ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
@@ -140,10 +140,10 @@ def _server(command: str) -> tuple[socket.socket, threading.Lock]:
     return ours, threading.Lock()
 
 
-# --- the process that is warm ------------------------------------------------------------------------
+# --- the fork server ---------------------------------------------------------------------------------
 
 def serve(command: str, control: socket.socket) -> NoReturn:
-    """Start a process for each request, until nobody can ask any more. The new ones leave by `SystemExit`, too."""
+    """Fork a process for each request until the socket is closed. The children also leave through `SystemExit`."""
     if command == "p2pfs-node":
         importlib.import_module("p2pfs.patched")
     for name in _modules(PACKAGES[command]):
@@ -169,12 +169,12 @@ def _modules(packages: tuple[str, ...]) -> Iterator[str]:
         yield package
         path = getattr(importlib.import_module(package), "__path__", [])
         names = (found.name for found in pkgutil.walk_packages(path, f"{package}."))
-        # A private module is imported by its public one, if at all: `_sha256` needs a processor with SHA instructions.
+        # Skip private modules, which are imported conditionally: `_sha256` needs a CPU with SHA instructions.
         yield from (name for name in names if "._" not in name)
 
 
 def _fork_orphan() -> int:
-    """As os.fork, but the child's parent has ended by the time that its pid is known."""
+    """Like os.fork, but the child is already orphaned when its PID is returned."""
     reader, writer = os.pipe()
     parent = fork()
     if not parent:

@@ -1,4 +1,4 @@
-"""What is started as a whole or not at all, and closed in any case."""
+"""A base class for resources that are always closed, even if they only partly started."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from typing import Self
 
 
 class Started(abc.ABC):
-    """A context manager: started inside, closed outside, and also when it could be started in part only."""
+    """A context manager that calls `start` on entry, and `close` on exit or if `start` fails."""
 
     @abc.abstractmethod
     def start(self) -> object:
-        """All of it. When it raises, some of it may be there."""
+        """Start everything. If this raises, some parts may be running."""
 
     @abc.abstractmethod
     def close(self) -> None:
-        """End all of it; what is not there is no error."""
+        """Stop everything, ignoring parts that were never started."""
 
     def __enter__(self) -> Self:
         try:

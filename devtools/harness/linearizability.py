@@ -1,7 +1,7 @@
-"""Is there an order of operations in which each had its effect between its call and its return?
+"""Checks linearizability: whether each operation of a history can take effect between its call and its return.
 
-The search is that of Wing and Gong, "Testing and Verifying Concurrent Objects", 1993, with Lowe's memory of what was
-tried ("Testing for Linearizability", 2017), one key at a time, as porcupine does.
+The search is that of Wing and Gong ("Testing and Verifying Concurrent Objects", 1993), with Lowe's memoization
+("Testing for Linearizability", 2017). Like porcupine, it checks one key at a time.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Value = Any
 
 @dataclass(slots=True)
 class Operation:
-    """On one key: `read` gives its value, `put` sets it, None deletes it, `swap` sets it if it is as `expected`."""
+    """An operation on one key: `read`, `put` (None deletes) or `swap`, which sets the value if it equals `expected`."""
 
     kind: str
     key: str
@@ -25,11 +25,11 @@ class Operation:
     value: Value = None
     expected: Value = None
     returned: float = math.inf
-    """Never: nobody knows whether it happened, or will."""
+    """Infinity if it never returned, so that it may or may not take effect."""
     result: Value = None
 
     def after(self, state: Value) -> tuple[Value, Value]:
-        """The key's next value, and the result."""
+        """Return the key's next value and the operation's result."""
         if self.kind == "read":
             return state, state
         if self.kind == "swap" and state != self.expected:
@@ -38,7 +38,7 @@ class Operation:
 
 
 def is_linear(history: Iterable[Operation]) -> bool:
-    """Each key's operations fit some order."""
+    """Return whether the operations on every key are linearizable."""
     keys: dict[str, list[Operation]] = defaultdict(list)
     for operation in history:
         if operation.kind != "read" or operation.returned < math.inf:
@@ -50,7 +50,7 @@ def is_linear(history: Iterable[Operation]) -> bool:
 
 
 def _is_seen(one: Operation, operations: list[Operation]) -> bool:
-    """It happened, or somebody saw what it would have written. Others are seldom needed, and cost time."""
+    """Return whether it completed or its value was observed. Other operations are rarely needed and slow the search."""
     return one.returned < math.inf or any(
         one.value == (other.result if other.kind == "read" else other.expected)
         for other in operations if other.returned < math.inf and other.result is not False and other.kind != "put"
@@ -58,7 +58,7 @@ def _is_seen(one: Operation, operations: list[Operation]) -> bool:
 
 
 def _has_order(operations: list[Operation]) -> bool:
-    """Depth first: what is done is a set of bits, and the value; each such pair is looked at once."""
+    """Search depth-first. A state is the bitset of applied operations and the value, and is visited only once."""
     must = sum(1 << index for index, one in enumerate(operations) if one.returned < math.inf)
     tried: set[tuple[int, Value]] = set()
     stack: list[tuple[int, Value, int]] = [(0, None, 0)]
@@ -77,7 +77,7 @@ def _has_order(operations: list[Operation]) -> bool:
             if not done >> index & 1:
                 next_end = min(next_end, one.returned)
                 ready.append(index)
-        # What ends first is tried first; what may never have happened, last.
+        # Try the operation that returned first, and leave those that never returned for last.
         for index in sorted(ready, key=lambda index: -operations[index].returned):
             one = operations[index]
             new, result = one.after(state)

@@ -1,4 +1,4 @@
-"""A small disk of its own, from an image file: for what only some file systems can."""
+"""Mounts a small file system from an image file, to test features that only some file systems have."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from pathlib import Path
 
 
 class NoDisk(Exception):
-    """It cannot be made here, and why."""
+    """The file system cannot be created on this machine. The message says why."""
 
 
 @contextlib.contextmanager
 def disk(folder: Path, kind: str, size: int) -> Iterator[Path]:
-    """Where a new file system of that kind (xfs, btrfs) is mounted. Takes root; raises NoDisk."""
+    """Mount a new file system (xfs, btrfs) and yield its mount point. Needs root. Raises NoDisk."""
     if os.geteuid() != 0 or not shutil.which(f"mkfs.{kind}"):
         raise NoDisk(f"{kind} takes root, and mkfs.{kind}")
     image, mounted = folder / f"{kind}.image", folder / kind
@@ -35,7 +35,7 @@ def disk(folder: Path, kind: str, size: int) -> Iterator[Path]:
 
 
 def used(mounted: Path) -> int:
-    """Bytes that are taken there, once all is written and what was removed is gone."""
+    """Sync the file system and return its used bytes."""
     subprocess.run(["sync", "--file-system", mounted], check=True)
     found = os.statvfs(mounted)
     return (found.f_blocks - found.f_bfree) * found.f_frsize

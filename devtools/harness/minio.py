@@ -1,4 +1,4 @@
-"""A real MinIO on loopback, to compare with and to migrate from. It takes the access key of `devtools.harness.s3`."""
+"""Runs a real MinIO on loopback, for comparisons and migration tests, with the access key of `devtools.harness.s3`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MISSING = "minio is not on PATH: install MinIO's server, for example the package
 
 @contextlib.contextmanager
 def running(folder: Path) -> Iterator[int]:
-    """One server with its data in `folder`, without console and update check; its port."""
+    """Run a server with its data in `folder`, without console or update check, and yield its port."""
     port = free_port()
     folder.mkdir(parents=True, exist_ok=True)
     environment = {

@@ -1,4 +1,4 @@
-"""Network namespaces with cables between them, which can be cut or slow while processes inside go on."""
+"""Bridged network namespaces whose links can be cut or slowed while processes run inside them."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ from devtools.harness.slow_link import detour
 
 SUBNET = "10.77.0.0/24"
 NOWHERE = "02:00:00:00:00:01"
-"""A hardware address that nobody has: what is sent there is lost silently, as behind a firewall."""
+"""An unused MAC address. Packets sent to it are dropped silently, as by a firewall."""
 
 
 class Network(Started):
-    """So many namespaces, numbered from 0, each with a cable to a common bridge. Needs root."""
+    """Namespaces numbered from 0, each connected to a common bridge by a veth pair. Needs root."""
 
     def __init__(self, size: int) -> None:
         tag = f"kit-{os.getpid() % 1_000_000}"
         self.bridge = f"{tag}-br"
         self.names = [f"{tag}-{number}" for number in range(size)]
-        """Of the namespaces, and of the bridge's ends of their cables."""
+        """The names of the namespaces, and of the bridge's ends of their veth pairs."""
 
     @staticmethod
     def ip(number: int) -> str:
-        """The address in a namespace."""
+        """Return a namespace's IP address."""
         return f"10.77.0.{number + 1}"
 
     def inside(self, number: int) -> list[str]:
-        """What a command begins with that is to run in a namespace."""
+        """Return the prefix that runs a command in a namespace."""
         return ["ip", "netns", "exec", self.names[number]]
 
     def start(self) -> None:
-        """Make all of it. Raises RuntimeError."""
+        """Create the bridge, namespaces and links. Raises RuntimeError."""
         run("ip", "link", "add", self.bridge, "type", "bridge")
         run("ip", "link", "set", self.bridge, "up")
         for number, name in enumerate(self.names):
@@ -47,10 +47,10 @@ class Network(Started):
                 run("ip", "-n", name, "link", "set", device, "up")
 
     def close(self) -> None:
-        """Remove all of it; what is not there is no error."""
+        """Remove everything, ignoring what does not exist."""
         for name in self.names:
             _try("ip", "netns", "del", name)
-            # At once; with its namespace it would go a moment later.
+            # Delete the link now. It would disappear with its namespace, but only after a delay.
             _try("ip", "link", "del", name)
         _try("ip", "link", "del", self.bridge)
 
@@ -58,7 +58,7 @@ class Network(Started):
 
     @contextlib.contextmanager
     def cut(self, sender: int, receiver: int) -> Iterator[None]:
-        """What the one sends to the other is lost meanwhile; the other direction stays."""
+        """Drop packets from `sender` to `receiver` during the block. The other direction keeps working."""
         neighbour = (self.ip(receiver), "dev", "eth0")
         run("ip", "-n", self.names[sender], "neigh", "replace", *neighbour, "lladdr", NOWHERE, "nud", "permanent")
         try:
@@ -67,7 +67,7 @@ class Network(Started):
             run("ip", "-n", self.names[sender], "neigh", "del", *neighbour)
 
     def slow(self, sender: int, delay_s: float, loss: float = 0.0) -> contextlib.AbstractContextManager[None]:
-        """What it sends is delayed meanwhile, and this share of it, 0 to 1, is lost."""
+        """Delay the packets that `sender` sends during the block, and drop the fraction `loss` of them."""
         return detour(self.names[sender], SUBNET, delay_s, loss)
 
 

@@ -1,4 +1,4 @@
-"""What processes cost: seconds, CPU and memory of a command and of the daemons that serve it, children included."""
+"""Measures the time, CPU and memory of a command and of the daemons that serve it, including their children."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from typing import IO, NamedTuple
 
 MIB = 1024 * 1024
 LOOK_MS = 10
-"""How often a command's memory is looked at; its peak misses at most what grew since the last look."""
+"""The interval for sampling a command's memory. The peak misses only growth after the last sample."""
 
 
 class Cost(NamedTuple):
@@ -22,21 +22,21 @@ class Cost(NamedTuple):
 
     seconds: float
     cpu_s: float
-    """Of the command and of all daemons."""
+    """CPU seconds of the command and all daemons."""
     daemon_mib: float
-    """Peak resident memory of the daemon that had the most, meanwhile."""
+    """The highest peak resident memory of any daemon during the command."""
     client_mib: float
 
 
 def run(*command: str) -> None:
-    """A system tool. Raises RuntimeError with what it said."""
+    """Run a system tool. Raises RuntimeError with its stderr if it fails."""
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=30)
     if done.returncode:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip()}")
 
 
 def family(pid: int) -> list[int]:
-    """A process and all that descend from it and live."""
+    """Return the PIDs of a process and its running descendants."""
     found = [pid]
     for each in found:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
@@ -46,7 +46,7 @@ def family(pid: int) -> list[int]:
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """CPU seconds that some families used so far, with those of children that ended and were waited for."""
+    """Return the CPU seconds used so far by these processes and their descendants, including reaped ones."""
     ticks = 0
     for pid in [member for head in pids for member in family(head)]:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
@@ -56,19 +56,19 @@ def cpu_s(pids: Iterable[int]) -> float:
 
 
 def peak_mib(pid: int) -> float:
-    """Peak resident memory of a family since `reset_peak`, each process's own added up."""
+    """Return the sum of the peak resident memory of a process and its descendants since `reset_peak`."""
     return sum(_high_water(each) for each in family(pid)) / 1024
 
 
 def reset_peak(pid: int) -> None:
-    """From now on `peak_mib` counts anew. By proc(5), clear_refs."""
+    """Reset the peaks that `peak_mib` reports, through clear_refs (see proc(5))."""
     for each in family(pid):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             Path(f"/proc/{each}/clear_refs").write_text("5")
 
 
 def _high_water(pid: int) -> int:
-    """VmHWM in KiB; 0 of a process that is over."""
+    """Return VmHWM in KiB, or 0 if the process has exited."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         found = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
         return int(found[1]) if found else 0
@@ -76,16 +76,16 @@ def _high_water(pid: int) -> int:
 
 
 def measure(command: list[str], daemons: Iterable[int] = (), out: int | IO[str] = subprocess.DEVNULL) -> Cost:
-    """Run a command to its end, its output thrown away by default. Raises RuntimeError when it fails.
+    """Run a command and return its cost, discarding its output by default. Raises RuntimeError if it fails.
 
-    `daemons`: the processes whose CPU seconds and memory belong to it.
+    The CPU time and memory of `daemons` are attributed to the command.
     """
     ends: list[tuple[float, float]] = []
 
     def run() -> None:
         process = subprocess.Popen(command, stdout=out)
         peak = _watch(process.pid)
-        # Its own figures, not those of all children so far; not ru_maxrss, which begins with that of the parent.
+        # wait4 gives this child's own usage. Its ru_maxrss is unusable, because it starts at the parent's.
         _, status, used = os.wait4(process.pid, 0)
         ends.append((used.ru_utime + used.ru_stime, peak / 1024))
         process.returncode = os.waitstatus_to_exitcode(status)
@@ -97,7 +97,7 @@ def measure(command: list[str], daemons: Iterable[int] = (), out: int | IO[str] 
 
 
 def measure_call(work: Callable[[], object], daemons: Iterable[int]) -> Cost:
-    """What a call costs some daemons; the caller's own CPU and memory are not counted."""
+    """Return the daemons' cost during a call. The caller's own CPU and memory are not counted."""
     pids = list(daemons)
     for pid in pids:
         reset_peak(pid)
@@ -109,7 +109,7 @@ def measure_call(work: Callable[[], object], daemons: Iterable[int]) -> Cost:
 
 
 def _watch(pid: int) -> int:
-    """The peak in KiB of a child, once it has ended; it is left to be waited for."""
+    """Wait for a child to exit, without reaping it, and return its peak memory in KiB."""
     peak = 0
     over = os.pidfd_open(pid)
     try:

@@ -1,4 +1,4 @@
-"""For tests and `make chaos`: clusters with buckets, what they say of their Raft group, and accidents."""
+"""Helpers for tests and `make chaos`: clusters that serve S3, queries about their Raft group, and fault injection."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ int fdatasync(int fd) { return slowly("fdatasync", fd); }
 
 
 def with_s3(folder: Path, size: int) -> Cluster:
-    """Nodes that serve S3 and keep two replicas; not started."""
+    """Return an unstarted cluster that serves S3 and keeps up to two replicas."""
     copies = str(min(size, 2))
     cluster = Cluster(folder, size, cluster__replicas=copies, cluster__write_quorum=copies)
     for node in cluster:
@@ -36,12 +36,12 @@ def with_s3(folder: Path, size: int) -> Cluster:
 
 
 def s3(node: Node) -> S3Client:
-    """A client of that node."""
+    """Return an S3 client for the node."""
     return S3Client([int(node.options["s3.listen"].rpartition(":")[2])])
 
 
 def slow_syncs(node: Node) -> Path:
-    """Before its start. While the file that this returns exists, each sync of the node takes 0.5 s. Needs `cc`."""
+    """Return a path whose existence adds 0.5 s to each sync of the node. Call before starting it. Needs `cc`."""
     library, switch = node.folder / "slow.so", node.folder / f"{node.name}.slow"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-o", library, "-"], input=SLOW_SYNC.encode(), check=True)
     node.prefix = ["env", f"LD_PRELOAD={library}", f"SLOW_WHILE={switch}"]
@@ -49,19 +49,19 @@ def slow_syncs(node: Node) -> Path:
 
 
 def is_healthy(node: Node) -> bool:
-    """False, too, while the node does not answer."""
+    """Return whether the node responds and reports that it is healthy."""
     with contextlib.suppress(errors.P2pfsError):
         return bool(node.status()["verdict"] == "healthy")
     return False
 
 
 def reasons(node: Node) -> str:
-    """All that `status` gives."""
+    """Return the reasons in the node's status, one per line."""
     return "\n".join(node.status()["reasons"])
 
 
 def await_voters(nodes: Iterable[Node], count: int, seconds: float = 60.0) -> None:
-    """Until each node is healthy and knows of so many voters."""
+    """Wait until each node is healthy and reports `count` voters."""
     for node in nodes:
         def is_settled(node: Node = node) -> bool:
             return is_healthy(node) and node.metric("p2pfs_raft_voters") == count
@@ -73,7 +73,7 @@ def await_voters(nodes: Iterable[Node], count: int, seconds: float = 60.0) -> No
 
 
 def leader(nodes: Iterable[Node], seconds: float = 30.0) -> Node:
-    """The one that says so itself."""
+    """Wait for a node that reports itself as the leader, and return it."""
     nodes = list(nodes)
     found: Node = wait_until(
         lambda: next((node for node in nodes if node.metric("p2pfs_raft_is_leader")), None), seconds, "a leader"
@@ -82,6 +82,6 @@ def leader(nodes: Iterable[Node], seconds: float = 30.0) -> Node:
 
 
 def copy_data(source: Path, target: Path) -> None:
-    """As `rm -r TARGET; cp -a SOURCE TARGET`, of a stopped node."""
+    """Copy a stopped node's data, like `rm -r TARGET; cp -a SOURCE TARGET`."""
     shutil.rmtree(target, ignore_errors=True)
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock"))

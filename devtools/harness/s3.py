@@ -1,4 +1,4 @@
-"""For tests and benches of the S3 door: nodes that serve it, and a client that signs (AWS Signature version 4)."""
+"""Helpers for S3 tests and benchmarks: a cluster that serves S3, and a client that signs with AWS SigV4."""
 
 from __future__ import annotations
 
@@ -27,43 +27,43 @@ _BLANKS = "[ \t]+"
 
 @contextlib.contextmanager
 def serving(folder: Path) -> Iterator[tuple[Cluster, list[int]]]:
-    """Three nodes, two copies, one access key that may everything; and the nodes' ports for S3."""
+    """Yield a three-node cluster with two replicas and an admin access key, and the nodes' S3 ports."""
     cluster = Cluster(folder, 3, cluster__replicas="2", cluster__write_quorum="2")
     ports = [free_port() for _ in cluster]
     for node, port in zip(cluster, ports, strict=True):
         node.options["s3.listen"] = f"127.0.0.1:{port}"
     with cluster:
         make_key(cluster[0].control)
-        with ThreadPoolExecutor(len(ports)) as threads:  # a node's first request waits for a process to start
+        with ThreadPoolExecutor(len(ports)) as threads:  # a node's first request starts its gateway process
             list(threads.map(lambda port: send(port, "GET", "/"), ports))
         yield cluster, ports
 
 
 def make_key(control: Path, access: str = ACCESS, role: str = "admin", bucket: str = "") -> None:
-    """An access key; without more, that which a `S3Client` signs with."""
+    """Create an access key, by default the one that `S3Client` signs with."""
     with NodeClient(str(control)) as client:
         client._tell("KEYS", {"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket})
 
 
 class Answer(NamedTuple):
-    """What came back."""
+    """An HTTP response."""
 
     status: int
     headers: HTTPMessage
     body: bytes
 
     def texts(self, name: str) -> list[str]:
-        """Of all elements that are called so."""
+        """Return the text of all XML elements whose tag ends with `name`."""
         return [item.text or "" for item in ElementTree.fromstring(self.body).iter() if item.tag.endswith(name)]
 
     @property
     def outcome(self) -> tuple[int, str]:
-        """The status, and the code of an error."""
+        """The status and the S3 error code, if any."""
         return self.status, next(iter(self.texts("Code")), "") if self.body.startswith(b"<?xml") else ""
 
 
 class S3Client:
-    """S3 at several nodes: each request goes to another one than the request before."""
+    """An S3 client that sends its requests to several nodes in round-robin order."""
 
     def __init__(self, ports: list[int], secret: str = SECRET, access: str = ACCESS) -> None:
         self._ports = itertools.cycle(ports)
@@ -72,14 +72,14 @@ class S3Client:
 
     def __call__(self, method: str, path: str, body: bytes = b"", query: Mapping[str, str] = {},
                  headers: Mapping[str, str] = {}) -> Answer:
-        """Send a signed request; its path is written as people do."""
+        """Send a signed request. `path` is not yet percent-encoded."""
         port = next(self._ports)
         fields = self.sign(port, method, path, hashlib.sha256(body).hexdigest(), query, headers)
         return send(port, method, f"{quote(path)}?{_encode(query)}", body, fields)
 
     def sign(self, port: int, method: str, path: str, payload: str = UNSIGNED_PAYLOAD, query: Mapping[str, str] = {},
              headers: Mapping[str, str] = {}) -> dict[str, str]:
-        """The headers of a signed request; `payload`: the body's SHA-256."""
+        """Return the headers of a signed request. `payload` is the body's SHA-256."""
         now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         fields = {"host": f"127.0.0.1:{port}", "x-amz-content-sha256": payload, "x-amz-date": now,
                   **{name.lower(): value for name, value in headers.items()}}
@@ -90,7 +90,7 @@ class S3Client:
         return fields
 
     def signed_url(self, method: str, path: str, expires_s: int = 60, query: Mapping[str, str] = {}) -> tuple[int, str]:
-        """Port and target of a request that needs no key."""
+        """Return the port and target of a presigned request."""
         now, port = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()), next(self._ports)
         query = {"X-Amz-Algorithm": "AWS4-HMAC-SHA256", "X-Amz-Credential": f"{self._access}/{_scope(now)}",
                  "X-Amz-Date": now, "X-Amz-Expires": str(expires_s), "X-Amz-SignedHeaders": "host", **query}
@@ -110,7 +110,7 @@ class S3Client:
 
 
 def send(port: int, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] = {}) -> Answer:
-    """One request to a node, as it is."""
+    """Send one request to a node, without signing or encoding it."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
         connection.request(method, target, body, dict(headers))
         answer = connection.getresponse()
@@ -119,7 +119,7 @@ def send(port: int, method: str, target: str, body: bytes = b"", headers: Mappin
 
 def post_form(port: int, target: str, fields: Mapping[str, str], content: bytes = b"content",
               headers: Mapping[str, str] = {}) -> Answer:
-    """Upload as a browser does."""
+    """Upload with a multipart form POST, as a browser does."""
     parts = [(name, value.encode(errors="surrogateescape")) for name, value in fields.items()] + [("file", content)]
     body = b"".join(
         b'--BOUNDARY\r\nContent-Disposition: form-data; name="%b"\r\n\r\n%b\r\n' % (name.encode(), value)

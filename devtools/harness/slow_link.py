@@ -1,12 +1,12 @@
-"""A detour for what a network namespace sends: each packet waits there, and some are lost. Takes root and TUN.
+"""Delays and drops the packets that a network namespace sends. Needs root and TUN.
 
-It does what netem does, also where the kernel has none. A rule leads what is sent in the namespace into a TUN device of
-its own. A thread reads a packet there, lets its delay pass, and writes it back to the same device; the kernel then
-forwards it as it would have been sent without the rule. So addresses, neighbours and connections stay as they are when
-a detour begins or ends, and who makes none pays nothing. TCP runs in the kernel from end to end: its windows, its
-pacing and its slow start see the delay as on a long cable. Packets are 1500 bytes; those of one burst are carried, or
-lost, as one, as a network card with segmentation offload takes them. A proxy would end each connection, whose windows
-and losses would then not be those of a slow link.
+This replaces netem, which some kernels lack. A routing rule sends the namespace's outgoing packets to a TUN device. A
+thread reads each packet, waits for the delay and writes it back, and the kernel then forwards it normally. Addresses,
+neighbours and connections are therefore unaffected when the delay begins or ends, and there is no overhead without it.
+
+TCP stays end to end in the kernel, so its windows, pacing and slow start see the delay as on a long link. A proxy would
+terminate each connection and hide that. Packets are 1500 bytes, and a burst is carried or lost as a unit, as with
+segmentation offload.
 """
 
 from __future__ import annotations
@@ -28,28 +28,28 @@ TUNSETIFF, TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 CSUM_AND_TSO = 0x01 | 0x02 | 0x04
 PACKET_BYTES = 10 + 65536
-"""With `virtio_net_hdr`, which goes along unchanged."""
+"""Includes the `virtio_net_hdr`, which is passed through unchanged."""
 TURN = 64
-"""Packets read before those have their turn whose time has come."""
+"""The maximum number of packets to read before forwarding those that are due."""
 DEVICE = "detour"
 TABLE = "100"
 SENT_HERE = ("iif", "lo", "lookup", TABLE)
-"""The rule; what the thread writes back comes from `DEVICE`, and is none of its business."""
+"""The routing rule. It does not match packets that the thread writes back, which arrive from `DEVICE`."""
 SETTINGS = {
-    # To take what has an own address as its sender, and to pass it on.
+    # Accept and forward packets whose source address is local.
     f"conf/{DEVICE}/accept_local": 1, f"conf/{DEVICE}/rp_filter": 0, "conf/all/rp_filter": 0, "ip_forward": 1,
 }
 
 
 @contextlib.contextmanager
 def detour(netns: str, subnet: str, delay_s: float, loss: float) -> Iterator[None]:
-    """What the namespace sends to the subnet comes so much later, and this share of it, 0 to 1, not at all.
+    """Delay packets from the namespace to the subnet, and drop the fraction `loss` of them.
 
-    At the end, what is on its way arrives at once. One detour a namespace at a time.
+    On exit, packets in flight are delivered immediately. A namespace supports only one such delay at a time.
     """
     with contextlib.ExitStack() as stack:
         device = _open_tun(netns)
-        stack.callback(os.close, device)  # it goes with its descriptor, and the route with it
+        stack.callback(os.close, device)  # this also removes the device and its route
         stop, stopped = os.pipe()
         stack.callback(os.close, stop)
         for name, value in SETTINGS.items():
@@ -66,7 +66,7 @@ def detour(netns: str, subnet: str, delay_s: float, loss: float) -> Iterator[Non
 
 
 def _open_tun(netns: str) -> int:
-    """The descriptor of a new TUN device, which is `DEVICE` of the namespace."""
+    """Create a TUN device named `DEVICE` in the namespace, and return its descriptor."""
     device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
     try:
         request = struct.pack("16sH22x", b"detour%d", IFF_TUN | IFF_NO_PI | IFF_VNET_HDR)
@@ -80,7 +80,7 @@ def _open_tun(netns: str) -> int:
 
 
 def _carry(device: int, stop: int, delay_s: float, loss: float) -> None:
-    """Until `stop` can be read."""
+    """Forward packets after the delay, until `stop` becomes readable."""
     waiting: collections.deque[tuple[float, bytes]] = collections.deque()
     ready: list[int] = []
     while stop not in ready:
@@ -91,12 +91,12 @@ def _carry(device: int, stop: int, delay_s: float, loss: float) -> None:
                 waiting.append((time.monotonic() + delay_s, packet))
         now = time.monotonic()
         while waiting and (waiting[0][0] <= now or stop in ready):
-            with contextlib.suppress(OSError):  # a packet is lost, as packets are
+            with contextlib.suppress(OSError):  # treat a failed write as packet loss
                 os.write(device, waiting.popleft()[1])
 
 
 def _packets(device: int) -> Iterator[bytes]:
-    """Some that wait in the device."""
+    """Yield a batch of the packets queued in the device."""
     with contextlib.suppress(BlockingIOError):
         for _ in range(TURN):
             yield os.read(device, PACKET_BYTES)

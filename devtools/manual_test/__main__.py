@@ -27,7 +27,7 @@ STEPS: tuple[Callable[..., None], ...] = (
 
 
 def main() -> None:
-    """All steps, in their order."""
+    """Run all steps in order."""
     package, pages = Path(docopt(__doc__)["PACKAGE"]).resolve(), Pages()
     make_image()
     with tempfile.TemporaryDirectory() as folder, Street(MACHINES) as street, contextlib.ExitStack() as stack:

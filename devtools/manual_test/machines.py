@@ -1,4 +1,4 @@
-"""Machines as users have them: each a Debian that systemd boots, on a network that leads nowhere else. Needs root."""
+"""Debian containers booted with systemd on an isolated network, standing in for users' machines. Needs root."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IMAGE = ROOT / ".debian-manual"
 DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
           "b3sum,openssl,openssh-server,rclone,fuse3,prometheus")
 TOOLS = ("awscli", "botocore", "ipfsspec")
-"""From pip, in an environment of their own: Debian's aws is too old to read its endpoint from the environment."""
+"""Installed with pip in their own environment, because Debian's aws is too old to read its endpoint from a variable."""
 PROFILE = """
 export PATH=/usr/local/bin:/opt/tools/bin:/usr/bin:/usr/sbin LANG=C.UTF-8 XDG_RUNTIME_DIR=/run/user/$UID
 export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels AWS_EC2_METADATA_DISABLED=true
@@ -31,7 +31,7 @@ COMMAND_S = 300
 
 
 class Street(Network):
-    """With the addresses of the manual."""
+    """A network with the addresses used in the manual."""
 
     @staticmethod
     def ip(number: int) -> str:
@@ -40,7 +40,7 @@ class Street(Network):
 
 
 def make_image() -> None:
-    """What each machine begins with, once; in it lies what they would download."""
+    """Build the machines' base image, unless it exists. It contains everything that they would download."""
     if (IMAGE / "made").exists():
         return
     for command in (
@@ -59,7 +59,7 @@ def make_image() -> None:
 
 
 class Machine(Started):
-    """One of them. Root's home there is a checkout, with the Debian package in it."""
+    """One container. Root's home directory holds a checkout and the Debian package."""
 
     def __init__(self, folder: Path, street: Street, number: int, package: Path) -> None:
         self.name, self.ip = f"node-{chr(ord('a') + number)}", street.ip(number)
@@ -68,7 +68,7 @@ class Machine(Started):
         self._booted: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Make its disk, and boot it."""
+        """Create the machine's disk and boot it."""
         subprocess.run(["cp", "-a", IMAGE, self.disk], check=True)
         copy = 'git ls-files -coz --exclude-standard | xargs -0 cp --parents -t "$0"; cp "$1" "$0"'
         subprocess.run(["sh", "-ec", copy, self.disk / "root", self._package], cwd=ROOT, check=True)
@@ -78,12 +78,12 @@ class Machine(Started):
         self.boot()
 
     def boot(self) -> None:
-        """Switch it on, and wait until its services have started."""
+        """Boot the machine and wait until its services have started."""
         command = ["systemd-nspawn", "--quiet", "--register=no", "--console=pipe", "--boot",
                    f"--network-namespace-path=/run/netns/{self._network}", f"--directory={self.disk}"]
         if Path("/run/systemd/system").is_dir():
             command.append("--property=DeviceAllow=/dev/fuse rwm")
-        else:  # nobody here makes a cgroup for it
+        else:  # the host has no systemd to create a cgroup
             mounts = map(str.split, Path("/proc/mounts").read_text().splitlines())
             cgroup = Path(next(mount[1] for mount in mounts if mount[2] == "cgroup2"), self._network)
             cgroup.mkdir()
@@ -96,7 +96,7 @@ class Machine(Started):
         self.root("test -e /dev/fuse || mknod -m 666 /dev/fuse c 10 229")  # as udev does on a real machine
 
     def close(self) -> None:
-        """Switch it off."""
+        """Shut the machine down."""
         if self._booted:
             self._booted.terminate()
             self._booted.wait(COMMAND_S)
@@ -105,19 +105,19 @@ class Machine(Started):
                         "-delete"], check=False)
 
     def root(self, script: str) -> str:
-        """What root sees who types this. Raises RuntimeError when any of it fails."""
+        """Run a script as root and return its output. Raises RuntimeError if any command fails."""
         return self._must("root", script)
 
     def alice(self, script: str) -> str:
-        """The same for a user."""
+        """Like `root`, but as an ordinary user."""
         return self._must("alice", script)
 
     def until(self, script: str, seconds: float = 90) -> None:
-        """Root types this until it succeeds."""
+        """Run a script as root repeatedly until it succeeds."""
         wait_until(lambda: self._type("root", f"({script}) || {{ sleep 1; false; }}").returncode == 0, seconds, script)
 
     def export(self, **variables: str) -> None:
-        """For all that alice types from now on."""
+        """Set environment variables for all later commands of alice."""
         with (self.disk / "home/alice/.variables").open("a") as file:
             file.writelines(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
 
@@ -139,7 +139,7 @@ class Machine(Started):
             stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False, timeout=COMMAND_S)
 
     def _init(self) -> int | None:
-        """Its first process, once that has started others. Commands must never enter a process of the host."""
+        """Return the PID of the container's init once it has children. Commands must never enter a host process."""
         children = family(self._booted.pid)[1:] if self._booted else []
         is_there = len(children) > 2 and Path(f"/proc/{children[0]}/root").samefile(self.disk)
         return children[0] if is_there else None

@@ -1,4 +1,4 @@
-"""What an operator does, from the first node to the last. Each step goes on where the one before has ended."""
+"""The operator's steps, from installing a cluster to restoring it. Each step continues from the previous one."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ IS_THERE = "p2pfs-cli cat movie.mkv | cmp - ~alice/movie.mkv"
 
 
 def settle(*machines: Machine) -> None:
-    """Wait until these are the cluster, and each says that it is healthy."""
+    """Wait until exactly these machines are alive and each reports that it is healthy."""
     for machine in machines:
         machine.until(f"test $(p2pfs-cli peers | grep -c ' alive ') = {len(machines)} && p2pfs-cli status")
 
 
 def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
-    """A cluster of three, by pip and by the package; a fourth machine stands by."""
+    """Install a three-node cluster, with pip and with the Debian package. A fourth machine stands by."""
     for machine in (a, b):
         machine.root(page("apt install gcc"))
         machine.root(page("python3 -m venv /opt"))
@@ -34,7 +34,7 @@ def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
 
 
 def look(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
-    """What shows and checks a cluster, and more copies."""
+    """Raise the replica count, and run the commands that inspect and check a cluster."""
     for machine in (a, b, c):
         machine.configure("cluster", "replicas", "3")
         machine.root(page("systemctl reload p2pfs-node"))
@@ -50,7 +50,7 @@ def look(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
 
 
 def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
-    """STORE: what other programs make of a data directory."""
+    """STORE: read a data directory with standard tools."""
     cid = a.root("p2pfs-cli store --name=backup.tar ~alice/movie.mkv").split()[0]
     folder = a.root("p2pfs-cli store ~alice/src").split()[0]
     a.root("p2pfs-cli store --hash=blake3 README.md")
@@ -59,14 +59,14 @@ def read_a_disk(page: Pages, a: Machine, *_: Machine) -> None:
     digest = a.root(known + page("python3 -c 'import base64, sys\ntext"))
     a.root(f"DIGEST={digest}; " + page("python3 -c 'import base64, sys\nprint").strip() + f" | grep {cid}")
     a.root(known + "set +e; said=$({ " + page('cd "$DATA_DIR') + "} 2>&1 | grep -v ': OK$'); echo $said; "
-           "[[ $said = 'sha512sum: '*'lines found' ]]")  # the complaint that the page foretells, and no other
+           "[[ $said = 'sha512sum: '*'lines found' ]]")  # only the warning that the page mentions
     for begin in ('python3 - "$DATA', "sqlite3 ", "grep '\"name", "grep -rl"):
         a.root(known + page(begin, NAME="main.c"))
     a.root("cmp file ~alice/movie.mkv; systemctl start p2pfs-node")
 
 
 def change(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
-    """Another secret, another disk, a restart; then all machines go off and on."""
+    """Rotate the secret, move a data directory, restart a node, then reboot all machines."""
     old, new = a.root("cat /etc/p2pfs/secret"), a.root(page("p2pfs-node --new-secret"))
     for lines in ([old, new], [new, old], [new]):
         for machine in (a, b, c):
@@ -87,7 +87,7 @@ def change(page: Pages, a: Machine, b: Machine, c: Machine, _: Machine) -> None:
 
 
 def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
-    """Prometheus on the fourth machine tells of a node that is down. That takes its five minutes."""
+    """Check that Prometheus on the fourth machine alerts on a node that is down. This takes five minutes."""
     for machine in (a, b, c):
         machine.configure("gateway", "listen", f"{machine.ip}:4880")
         machine.root(page("systemctl reload p2pfs-node"))
@@ -103,7 +103,7 @@ def alert(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
 
 
 def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
-    """The fourth machine joins by ssh. One node is drained, one dies, and one is stolen."""
+    """Join the fourth machine over ssh. Then drain one node, forget a dead one and revoke a stolen one."""
     d.root(written(".ssh/authorized_keys", a.root("ssh-keygen -q -N '' -f ~/.ssh/id_rsa; cat .ssh/id_rsa.pub")))
     a.root(f"ssh-keyscan {d.ip} > .ssh/known_hosts; " + page("p2pfs-cli invite --once |", HOST=d.ip))
     d.root("systemctl enable --now p2pfs-node")
@@ -121,7 +121,7 @@ def replace(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
 
 
 def restore(page: Pages, a: Machine, *_: Machine) -> None:
-    """All is lost but a backup; one file comes back, then all of them."""
+    """Lose everything except a backup, then restore one file and then all of them."""
     names = "p2pfs-cli --json ls | jq -c '[.name, .cid]' | sort"
     a.root(f"mkdir backup; cd backup; {names} > names\n" + page("set -e\np2pfs-cli"))
     a.root(f"systemctl stop p2pfs-node; find {DATA_DIR} /etc/p2pfs -mindepth 1 -delete")

@@ -1,4 +1,4 @@
-"""The commands of the pages for users, and which of them nobody has typed yet."""
+"""Extracts the commands from the user manual, and tracks which of them have been run."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ PAGES = ("OPERATIONS", "USING", "MONITORING", "SECURITY", "ENCRYPTION", "S3", "A
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"(\w+=\S+ )?(p2pfs-cli|p2pfs-node|systemctl|journalctl|usermod|apt|aws|rclone|curl|promtool|grep"
                      r"|tar|df|python) ")
-"""How code within a sentence begins if it is a command."""
+"""Matches inline code that is a command."""
 
 
 class Pages:
-    """All code in them. It is asked for by its begin, so what runs is what the page says today."""
+    """All code in the manual. Snippets are looked up by prefix, so the tests run what the pages currently say."""
 
     def __init__(self) -> None:
         self._code: set[str] = set()
@@ -29,7 +29,7 @@ class Pages:
             self._commands |= set(filter(COMMAND.match, spans))
 
     def __call__(self, begin: str, /, **blanks: str) -> str:
-        """The code that is or begins so, with the words filled in that stand for something. Raises LookupError."""
+        """Return the snippet that equals or starts with `begin`, with placeholders filled in. Raises LookupError."""
         found = [begin] if begin in self._code else [code for code in self._code if code.startswith(begin)]
         if len(found) != 1:
             raise LookupError(f"{len(found)} pieces of code begin with {begin!r}: {found}")
@@ -39,5 +39,5 @@ class Pages:
         return code
 
     def left(self) -> list[str]:
-        """The commands that were not asked for, nor are part of one that was."""
+        """Return the commands that were never looked up, on their own or as part of a snippet."""
         return sorted(command for command in self._commands if not any(command in code for code in self._taken))

@@ -1,4 +1,4 @@
-"""What a user does with a cluster that runs. Each step goes on where the one before has ended."""
+"""The user's steps on a running cluster. Each step continues from the previous one."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ echo hello > photos/a.txt"""
 
 
 def written(path: str, text: str) -> str:
-    """The command that makes such a file."""
+    """Return a shell command that writes `text` to `path`."""
     return f"mkdir -p $(dirname {path}); printf %s {shlex.quote(text)} > {path}"
 
 
@@ -39,7 +39,7 @@ def content(page: Pages, a: Machine, *_: Machine) -> None:
 
 
 def encryption(page: Pages, a: Machine, *_: Machine) -> None:
-    """ENCRYPTION: a link opens a file, with p2pfs and without."""
+    """ENCRYPTION: decrypt a file from its link, with and without p2pfs."""
     store, *gets = page("p2pfs-cli store --encrypt diary").splitlines()
     link = a.alice(store).split()[0]
     cid, key = link.removeprefix("p2pfs:").split("#k=")
@@ -51,7 +51,7 @@ def encryption(page: Pages, a: Machine, *_: Machine) -> None:
 
 
 def http(page: Pages, a: Machine, *_: Machine) -> None:
-    """API, GATEWAY and DASHBOARD: curl, and the clients of IPFS."""
+    """API, GATEWAY and DASHBOARD: use curl and IPFS clients."""
     cid = a.alice("p2pfs-cli id photos").split()[0]
     a.alice(page("URL=") + "cmp copy.mkv movie.mkv")
     a.alice(page("TOKEN=$(", **{"CID/path/file": f"{cid}/a.txt"}).strip() + " | cmp - photos/a.txt")
@@ -67,7 +67,7 @@ def http(page: Pages, a: Machine, *_: Machine) -> None:
 
 
 def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
-    """SECURITY: a client on another machine, until it is revoked."""
+    """SECURITY: grant a client access, use it and revoke it."""
     grant, there = page("p2pfs-cli grant").splitlines()
     granted = b.alice(grant).split()[-1]
     b.alice(there)
@@ -79,7 +79,7 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
 
 
 def buckets(page: Pages, a: Machine, _b: Machine, _c: Machine, d: Machine) -> None:
-    """S3: one machine by itself, then the cluster, and a move from the one to the other."""
+    """S3: run a standalone server, migrate from it to the cluster, and use the cluster's buckets."""
     d.alice(FILES)
     alone = d.alice(f"(export P2PFS_S3_LISTEN=0.0.0.0:4881; exec {page('p2pfs-node s3 --data')}) &> said & echo $!")
     d.until("grep AWS_SECRET ~alice/said")

@@ -1,8 +1,8 @@
-"""`make bench-scale`: cost as blocks, pins and members grow.
+"""`make bench-scale`: measures how costs grow with the number of blocks, pins and members.
 
     python -m devtools.scale [--least=N] [--most=N] [ROW...]
 
-Each line: what, at which size, how much. CPU seconds are the figures to trust; wall times are of this machine as it is.
+Each line gives a measurement, the size and the value. Trust the CPU seconds; wall times depend on the machine's load.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[Row]]]] = 
 
 
 def main() -> int:
-    """Measure the rows that are wanted."""
+    """Run the selected measurements."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--most", type=int, default=1_000_000, help="no larger sizes than this (1000000)")
     parser.add_argument("--least", type=int, default=1, help="no smaller ones (1)")

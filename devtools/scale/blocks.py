@@ -1,4 +1,4 @@
-"""The audit by blocks: real nodes with data directories that were laid out before they start."""
+"""Measures the audit by number of blocks, on real nodes whose data directories are filled before they start."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ STATUS_EACH_S = 0.05
 
 
 def audit(folder: Path, blocks: int, nodes: int) -> Iterator[Row]:
-    """A pass of the audit of one node; all of them hold all blocks, and each is in charge of its share."""
+    """Measure one node's audit pass. Every node holds all blocks and is responsible for its share."""
     folder.mkdir()
     try:
         options = {"storage__scrub_period": "365d", "repair__audit_interval": "30d"}
@@ -30,7 +30,7 @@ def audit(folder: Path, blocks: int, nodes: int) -> Iterator[Row]:
             laid_out_s = time.monotonic() - begin
             cluster.start()
             for node in cluster:
-                node.cli("audit", "--wait", timeout=SLOW_S)  # the one of the start, with what else a start does
+                node.cli("audit", "--wait", timeout=SLOW_S)  # wait for the startup audit and other startup work
             yield from _one_pass(cluster[0], blocks, nodes, laid_out_s, list(cluster))
     finally:
         shutil.rmtree(folder)

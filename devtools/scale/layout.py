@@ -1,4 +1,4 @@
-"""Data directories with very many blocks or pins, made without storing: nothing is synced, they are for one run."""
+"""Fills data directories directly with many blocks or pins. Blocks are not synced, since they serve only one run."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from p2pfs.store.meta.raft_log import RaftStorage, command
 LEAF_BYTES = 32
 CACHE_KIB = 1024 * 1024
 ROOTS = 10_000
-"""Distinct one-block files that many pins name, so that a million pins do not need a million files."""
+"""The number of distinct one-block files. Pins share them, so that a million pins do not need a million files."""
 
 
 def write_block(data_dir: Path, cid: CID, data: bytes) -> None:
-    """A block where a node looks for it. The shard folders are there."""
+    """Write a block file. The shard directories must exist."""
     name = digest_of(cid.multihash).hex()
     fd = os.open(f"{data_dir}/blocks/{name[:3]}/{name}", os.O_WRONLY | os.O_CREAT, 0o440)
     os.write(fd, data)
@@ -35,13 +35,13 @@ def write_block(data_dir: Path, cid: CID, data: bytes) -> None:
 
 
 def make_folders(data_dir: Path) -> None:
-    """The shard folders."""
+    """Create the shard directories."""
     for name in SHARD_FOLDERS:
         (data_dir / "blocks" / name).mkdir(parents=True, exist_ok=True)
 
 
 def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
-    """The root of a file of so many small leaves of random bytes, and all blocks of it, the branches last."""
+    """Return the root and all blocks, branches last, of a file with `blocks` small random leaves."""
     chosen, layout = profile(), BalancedLayout(profile())
     leaves = [os.urandom(LEAF_BYTES) for _ in range(blocks)]
     names = [CID(RAW, multihash(chosen.hash_code, data)) for data in leaves]
@@ -53,7 +53,7 @@ def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
 
 
 def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
-    """One file of so many blocks, whole in each of these data directories, and its pin."""
+    """Write and pin one file of `blocks` leaves in each data directory."""
     root, written = file_of(blocks)
     for data_dir in data_dirs:
         make_folders(data_dir)
@@ -65,12 +65,12 @@ def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
 
 
 def fill_pins(data_dir: Path, pins: int) -> None:
-    """So many pins of small files."""
+    """Add `pins` pins of small files."""
     with_pins(data_dir, some_pins(pins, small_files(data_dir, min(ROOTS, pins))))
 
 
 def small_files(data_dir: Path, count: int) -> list[CID]:
-    """So many of one block each."""
+    """Write `count` single-block files and return their CIDs."""
     make_folders(data_dir)
     roots = []
     for _ in range(count):
@@ -81,7 +81,7 @@ def small_files(data_dir: Path, count: int) -> list[CID]:
 
 
 def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
-    """So many small objects in a bucket of a node that is alone and does not run, a thousand by each change."""
+    """Add small objects to a bucket of a stopped single node, a thousand per log entry."""
     roots = small_files(data_dir, min(ROOTS, objects))
     values = [Object("", 0, 1, 1, str(root), LEAF_BYTES, 1, etag="0" * 32).value() for root in roots]
     ledger = RaftStorage(data_dir / "ledger.sqlite")
@@ -94,7 +94,7 @@ def fill_objects(data_dir: Path, bucket: str, objects: int) -> None:
 
 
 def some_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
-    """Pins of these roots, as a directory tree of files would be named."""
+    """Yield pins of these roots, named like the files of a directory tree."""
     for number in range(first, first + count):
         root = roots[number % len(roots)]
         name = f"some/folder/of-files/file-{number:07}.bin"
@@ -102,7 +102,7 @@ def some_pins(count: int, roots: list[CID], first: int = 0) -> Iterator[Pin]:
 
 
 def with_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
-    """Add pins to the catalog of a node that does not run."""
+    """Add pins to the catalog of a stopped node."""
     catalog = Catalog(data_dir / "catalog.sqlite")
     catalog._db.execute("PRAGMA synchronous = OFF")
     catalog._db.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
@@ -111,6 +111,6 @@ def with_pins(data_dir: Path, pins: Iterator[Pin] | list[Pin]) -> None:
 
 
 def _times(number: int) -> tuple[int, int]:
-    """When a pin was created, and its stamp."""
+    """Return a pin's creation time and HLC stamp."""
     now_s = int(time.time())
     return now_s, (now_s * 1000 << 16) + number

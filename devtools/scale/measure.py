@@ -1,4 +1,4 @@
-"""Time, CPU and memory of this process, and the rows that the measurements print."""
+"""Measures the time, CPU and memory of this process, and formats the result rows."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _REQUESTS = re.compile(r'^p2pfs_requests_total\{.*verb="(\w+)".*\} (\S+)$', re.M
 
 
 class Row(NamedTuple):
-    """One figure: what of, at which size, and how much."""
+    """One measurement at one size."""
 
     what: str
     size: int
@@ -32,7 +32,7 @@ class Row(NamedTuple):
 
 
 def resident_bytes() -> int:
-    """Of this process."""
+    """Return this process's resident memory."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
@@ -53,14 +53,14 @@ class Span:
 
 
 def seconds_of(call: Callable[[], object]) -> float:
-    """How long a call takes."""
+    """Return the duration of a call."""
     begin = time.monotonic()
     call()
     return time.monotonic() - begin
 
 
 def requests(nodes: Iterable[Node]) -> Counter[str]:
-    """By verb: how many requests these nodes have answered."""
+    """Return the number of requests that these nodes have served, by verb."""
     found: Counter[str] = Counter()
     for node in nodes:
         with Client(str(node.control)) as client:

@@ -1,4 +1,4 @@
-"""The membership by members, in the simulator of the tests: traffic, detection, joining; and placement."""
+"""Measures gossip traffic, failure detection, joining and placement by cluster size, using the tests' simulator."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TICK_S = 0.25
 
 
 class CountingWorld(World):
-    """Counts the questions of all nodes, and the rows of their answers."""
+    """Counts the requests of all nodes and the member rows in their responses."""
 
     questions = rows = 0
 
@@ -25,7 +25,7 @@ class CountingWorld(World):
         self, caller: Node, callee: Node, handle: Callable[[], Reply], timeout_s: float,
         done: Callable[[Reply | None], None],
     ) -> None:
-        """As `World.call`."""
+        """Like `World.call`, but counting."""
         def counted() -> Reply:
             reply = handle()
             self.questions += 1
@@ -36,7 +36,7 @@ class CountingWorld(World):
 
 
 def gossip(members: int) -> Iterator[Row]:
-    """Virtual time: what a member sends when nothing happens, and how long news take."""
+    """Measure, in virtual time, a member's idle traffic and how long membership changes take to spread."""
     world = CountingWorld(members, seed=members, tick_s=TICK_S)
     with Span() as span:
         nodes = world.introduce_all()
@@ -48,7 +48,7 @@ def gossip(members: int) -> Iterator[Row]:
     )
     row_bytes = len(wire.dump_json(news_to_wire(me, [me, me]))) - len(wire.dump_json(news_to_wire(me, [me])))
     a_member_second = members * QUIET_S
-    # A question is as long as its answer: each side tells its news, or its table.
+    # A request is as long as its response, since both sides send their broadcasts or their table.
     yield Row("membership: messages a member", members, 2 * world.questions / a_member_second, "1/s")
     yield Row("membership: traffic a member", members, 2 * world.rows * row_bytes / a_member_second / 1024, "KiB/s",
               f"rows of {row_bytes} bytes")
@@ -63,7 +63,7 @@ def gossip(members: int) -> Iterator[Row]:
 
 
 def _until(world: World, who: Node, states: set[str], since: float) -> float:
-    """Seconds until all others hold it for that."""
+    """Return the seconds until all other members see `who` in these states."""
     while world.states(who) != states:
         if world.now - since > LATEST_S:
             raise TimeoutError(f"not all hold {who.id} for {states} after {LATEST_S} s")
@@ -72,7 +72,7 @@ def _until(world: World, who: Node, states: set[str], since: float) -> float:
 
 
 def orders(members: int) -> Iterator[Row]:
-    """The order of all members for each shard."""
+    """Measure computing the placement order of the members for one shard and for all shards."""
     candidates = [Candidate(f"{number:052}", 1.0, "") for number in range(members)]
     with Span() as span:
         Placement(candidates).order(0)

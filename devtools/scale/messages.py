@@ -1,4 +1,4 @@
-"""Requests between members for each block of a store, a get and a pass of the audit, by nodes."""
+"""Counts the requests between members per block for a store, a get and an audit pass, by cluster size."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ VERBS = ("HAVE", "PUT", "GET", "PIN")
 
 
 def per_block(folder: Path, nodes: int) -> Iterator[Row]:
-    """A file of 128 leaves, 2 copies; at another node it is fetched."""
+    """Store a file of 128 leaves with 2 replicas, get it from the last node, and audit all nodes."""
     folder.mkdir()
     try:
         with Cluster(folder, nodes, cluster__replicas="2", repair__audit_interval="30d") as cluster:

@@ -1,4 +1,4 @@
-"""A bucket by its objects: one real node, whose ledger was filled before it starts."""
+"""Measures a bucket by number of objects, on one real node whose ledger is filled before it starts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PUTS = 300
 
 
 def bucket(folder: Path, objects: int) -> Iterator[Row]:
-    """A start, the first audit, lists and PUTs, and the audit after these and one removal."""
+    """Measure startup, the first audit, listings, PUTs, and another audit after one deletion."""
     door = S3Client([port := free_port()])
 
     def put() -> None:

@@ -1,4 +1,4 @@
-"""The catalog by pins: alone, between two, and under a node."""
+"""Measures the catalog by number of pins: on its own, during anti-entropy, and inside a node."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ DIFFERENCES = (1, 100, 1000)
 
 
 def catalog(folder: Path, pins: int) -> Iterator[Row]:
-    """Calls of the catalog itself, as its thread makes them."""
+    """Measure direct calls to the catalog, as its thread makes them."""
     folder.mkdir()
     try:
         kept = Catalog(folder / "catalog.sqlite")
         kept.keep_journal(folder / "catalog.jsonl")
         roots = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(min(ROOTS, pins))]
-        batch = max(250, pins // BUCKETS)  # as a new node takes them from another
+        batch = max(250, pins // BUCKETS)  # as when a new node syncs from a peer
         with Span() as span:
             for start in range(0, pins, batch):
                 kept.merge(some_pins(min(batch, pins - start), roots, start))
@@ -72,12 +72,12 @@ def catalog(folder: Path, pins: int) -> Iterator[Row]:
 
 
 def _comparison(kept: Catalog, pins: int, differences: int) -> Row:
-    """What travels, and is done at both ends, when another node lacks so many records, spread over all buckets."""
+    """Measure anti-entropy traffic and CPU at both ends when a peer lacks records spread over all partitions."""
     size = 0
     with Span() as span:
         for number in range(min(differences, BUCKETS)):
             ours = kept.bucket_digests(number)
-            theirs = set(list(ours)[max(1, differences // BUCKETS):])  # as the other node would read of its own catalog
+            theirs = set(list(ours)[max(1, differences // BUCKETS):])  # what the peer would read from its own catalog
             body = b"".join(theirs)
             records, _ = kept.differences(number, split_digests(body))
             answer = wire.dump_json([record.to_wire() for record in records])
@@ -89,7 +89,7 @@ def _comparison(kept: Catalog, pins: int, differences: int) -> Row:
 
 
 def node(folder: Path, pins: int) -> Iterator[Row]:
-    """A node with so many pins: start, store of a small file, `ls`, and a pin while the journal is written anew."""
+    """Measure a node with many pins: startup, small stores, `ls`, and stores while the journal is being rewritten."""
     folder.mkdir()
     try:
         with Cluster(folder, 1, repair__audit_interval="30d", storage__scrub_period="365d") as cluster:
@@ -98,7 +98,7 @@ def node(folder: Path, pins: int) -> Iterator[Row]:
             with Span() as span:
                 fill_pins(one.data_dir, pins)
             one.start()
-            while_rewritten = _stores(one, folder, STORES)  # the journal lacks all that was laid out
+            while_rewritten = _stores(one, folder, STORES)  # the journal lacks the pins added directly
             yield Row("node: start to READY", pins, one.ready_s, "s", f"laid out in {span.seconds:.0f} s")
             one.cli("audit", "--wait", timeout=3600)
             _wait_journal(one, pins)
@@ -137,7 +137,7 @@ def _stores(one: Node, folder: Path, count: int) -> list[float]:
 
 
 def _wait_journal(one: Node, pins: int) -> None:
-    """Until the new journal has taken the place of the old one."""
+    """Wait until the rewritten journal has replaced the old one."""
     end = time.monotonic() + 600
     while (one.data_dir / "catalog.jsonl").stat().st_size < 100 * pins:
         if time.monotonic() > end:

@@ -1,4 +1,4 @@
-"""Many real nodes on this machine, started together: do they agree, what do they cost, does a death get around?"""
+"""Starts many real nodes together, and measures their convergence, idle cost and failure detection."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ FILE_BYTES = 16 * MIB
 
 
 def nodes(folder: Path, size: int) -> Iterator[Row]:
-    """Each has the first as its seed."""
+    """Start `size` nodes with the first as their seed."""
     folder.mkdir(parents=True)
     cluster = Cluster(folder, 1, cluster__replicas="2", cluster__write_quorum="2")
     first = cluster[0]
     for number in range(1, size):
         common = {key: value for key, value in first.options.items() if not key.startswith("node.")}
         cluster.nodes.append(Node(folder, f"node-{number}", common | {"cluster.seeds": first.address}))
-    for node in cluster:  # a quarter of a million folders would take longer than all the rest
+    for node in cluster:  # otherwise creating a quarter of a million directories would dominate the time
         make_folders(node.data_dir)
         (node.data_dir / FORMAT_FILE).write_text(f"{FORMAT}\n")
     try:
@@ -51,7 +51,7 @@ def nodes(folder: Path, size: int) -> Iterator[Row]:
 
 
 def _idle_cores(cluster: Cluster) -> float:
-    """After a common start there is work for a while: measured until it falls no more."""
+    """Return the idle CPU use in cores, sampling until startup work has ended and it stops falling."""
     spans: list[float] = []
     while len(spans) < 4 or min(spans[-3:]) < 0.9 * min(spans[:-3]):
         begin = sum(node.cpu_s() for node in cluster)
@@ -63,12 +63,12 @@ def _idle_cores(cluster: Cluster) -> float:
 def _alive(node: Node) -> set[str]:
     try:
         return node.sees_alive()
-    except errors.P2pfsError:  # busy with its start
+    except errors.P2pfsError:  # still starting
         return set()
 
 
 def _until(cluster: Cluster, condition: Callable[[Node], bool]) -> float:
-    """Seconds until it is true of every node that runs; one is asked after the other, so as not to keep them busy."""
+    """Return the seconds until the condition holds on all running nodes, polling one at a time to limit load."""
     begin = time.monotonic()
     for node in cluster.running():
         while not condition(node):
